@@ -61,13 +61,8 @@ pub(crate) fn check(
     });
     let staying = Vec::from_iter(staying.map(|service| compare::by_name(state, service.spec())));
     let specs = Vec::from_iter(staying.iter().chain(steps.iter().map(|step| &step.spec)));
-    let own = specs
-        .iter()
-        .copied()
-        .filter(|spec| state.owns(spec.annotations()));
-    mistakes.errors.extend(settings::gaps(&Vec::from_iter(own)));
-
     let table = Table::of(&specs, &());
+    mistakes.errors.extend(table.gaps(&state.stack));
     for (route, fault) in table.faults() {
         let is_caused = match fault {
             Fault::Shadowed(by) => steps.iter().any(|step| step.name() == by),

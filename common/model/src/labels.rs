@@ -19,7 +19,7 @@ use self::{
     address::Address,
     domain::Domain,
     schedule::{Concurrency, Missed},
-    scoped::{Allow, Password, Port, Scheme, Scoped},
+    scoped::{Allow, Password, Port, Scheme, Scope, Scoped},
     socket::Socket,
     times::{Times, Zone},
 };
@@ -149,6 +149,8 @@ settings! {
         "The proxy asks for a user and a password from this secret.";
     DOMAIN_ALLOW: Scoped<Allow> = "skep.domain.allow", Service,
         "The proxy serves only these clients.";
+    DOMAIN_EXCEPT: Vec<Scope> = "skep.domain.except", Service,
+        "The proxy sends no request for these paths to the service. A deploy sets it for the paths that another service protects.";
     OWN_NAMES: Vec<String> = "skep.traefik.own-names", Service,
         "The proxy looks up these Traefik middlewares and services only in the service's stack. A deploy sets it.";
     REBALANCE: bool = "skep.rebalance", Service,

@@ -13,6 +13,7 @@ mod definitions;
 mod fault;
 mod guards;
 mod names;
+mod nesting;
 mod options;
 mod order;
 pub mod passwords;

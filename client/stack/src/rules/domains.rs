@@ -7,8 +7,8 @@ use skep_model::{
     docker_socket,
     features::ROUTES,
     https::{self, PROXY},
-    labels::{DOMAIN, DOMAIN_PORT, Labels, OWN_NAMES, scoped::Scope},
-    routes::{self, proxy::Proxies},
+    labels::{DOMAIN, DOMAIN_EXCEPT, DOMAIN_PORT, Labels, OWN_NAMES, scoped::Scope},
+    routes::{self, Table, proxy::Proxies},
     service::{container, is_job},
     team::proxies::{self, Claim},
 };
@@ -37,11 +37,11 @@ fn chosen_network(spec: &ServiceSpec) -> Option<&String> {
     chosen.find(|network| *network != PROXY)
 }
 
-fn is_connected(spec: &ServiceSpec) -> bool {
-    spec.task()
-        .networks
-        .iter()
-        .any(|network| network.target == PROXY)
+/// Whether the cluster's proxy reaches a service, in its own network or in one that a label names.
+fn is_connected(state: &State, spec: &ServiceSpec) -> bool {
+    let mut networks = spec.task().networks.iter();
+    networks.any(|network| network.target == PROXY)
+        || state.has_proxy() && chosen_network(spec).is_some() && unreached(state, spec).is_none()
 }
 
 /// Returns the services that can be proxies after the deploy of a stack, with the names of their networks.
@@ -74,8 +74,8 @@ pub(super) fn connect(
     }
 }
 
-fn lacks_port(spec: &ServiceSpec) -> bool {
-    (is_connected(spec) || !https::domains(spec).is_empty()) && routes::lacks_port(spec)
+fn lacks_port(state: &State, spec: &ServiceSpec) -> bool {
+    (is_connected(state, spec) || !https::domains(spec).is_empty()) && routes::lacks_port(spec)
 }
 
 fn stored_port(state: &State, spec: &ServiceSpec) -> Option<NonZeroU16> {
@@ -86,7 +86,7 @@ fn stored_port(state: &State, spec: &ServiceSpec) -> Option<NonZeroU16> {
 
 /// Whether only the image of a service can tell its port.
 pub(super) fn needs_image(state: &State, spec: &ServiceSpec) -> bool {
-    lacks_port(spec) && stored_port(state, spec).is_none()
+    lacks_port(state, spec) && stored_port(state, spec).is_none()
 }
 
 pub(super) fn complete(
@@ -99,6 +99,8 @@ pub(super) fn complete(
     let possible = possible_proxies(state, stack);
     let proxies = Proxies::of(&Vec::from_iter(&possible));
     let specs = stack.spec.services.iter().map(|service| service.spec());
+    let own = Vec::from_iter(specs.clone());
+    let exceptions = Table::of(&own, &()).protected_by_others(&state.stack);
     let defined = BTreeSet::from_iter(specs.flat_map(proxies::claims));
     for spec in stack
         .spec
@@ -112,7 +114,7 @@ pub(super) fn complete(
         }
         let mut errors = Vec::from_iter(connect(state, &proxies, spec).err());
         let reference = images::reference(state, spec, wishes);
-        if lacks_port(spec) && stack.builds.iter().all(|build| build.image != reference) {
+        if lacks_port(state, spec) && stack.builds.iter().all(|build| build.image != reference) {
             let exposed = findings
                 .images
                 .get(reference)
@@ -126,18 +128,26 @@ pub(super) fn complete(
                 None => errors.push(https::no_port()),
             }
         }
-        if is_connected(spec) && !has_old_manager(&state.nodes, ROUTES) {
+        if is_connected(state, spec) && !has_old_manager(&state.nodes, ROUTES) {
             keep_names_in_stack(state, spec, &defined);
         }
+        if let Some(paths) = exceptions.get(&name) {
+            let list = Vec::from_iter(paths.iter().map(Scope::to_string)).join(",");
+            spec.annotations_mut()
+                .labels
+                .insert(DOMAIN_EXCEPT.name.to_owned(), list);
+        }
         let has_traefik_labels = !proxies::settings(spec).is_empty();
-        if has_traefik_labels && !is_connected(spec) {
+        if has_traefik_labels && !is_connected(state, spec) {
             extras.warnings.extend(
                 unreached(state, spec).filter(|_| routes::has_traefik_labels(spec, &proxies)),
             );
             extras.warnings.extend(on_container(spec));
             // The conversion of the file has taken it from `expose`, for a proxy that does not serve the service.
             spec.annotations_mut().labels.remove(DOMAIN_PORT.name);
-        } else if !is_connected(spec) && spec.annotations().labels.contains_key(DOMAIN_PORT.name) {
+        } else if !is_connected(state, spec)
+            && spec.annotations().labels.contains_key(DOMAIN_PORT.name)
+        {
             extras.warnings.push(format!(
                 "the label {DOMAIN_PORT} of {name} has no effect without {DOMAIN}"
             ));

@@ -208,3 +208,19 @@ fn only_a_renamed_service_that_may_run_twice_serves_until_it_is_replaced() {
         );
     }
 }
+
+#[test]
+fn a_service_never_gets_the_path_that_another_one_protects() {
+    let file = "services: {a: {image: web, labels: [skep.domain=a.example]}, \
+                b: {image: web, labels: [skep.domain=a.example/admin, 'skep.domain.allow=::1']}}";
+    let (mut cluster, world) = (with_proxy(), World::default());
+    let steps = cluster.deploy(file, &world).steps;
+    let labels = steps
+        .iter()
+        .map(|step| step.spec.annotations().labels.get("skep.domain.except"));
+    assert_eq!(
+        Vec::from_iter(labels),
+        [Some(&"a.example/admin".to_owned()), None]
+    );
+    assert!(cluster.deploy(file, &world).changes_nothing());
+}

@@ -8,6 +8,7 @@ use super::{
     domain::Domain,
 };
 
+const MAX_SCOPES: usize = 200;
 const MAX_SUBNETS: usize = 200;
 const MAX_SECRET_NAME: usize = 64;
 
@@ -62,6 +63,14 @@ impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let domain = self.domain.as_ref().map_or("", Domain::as_str);
         write!(f, "{domain}{}", self.path.as_str())
+    }
+}
+
+impl Value for Vec<Scope> {
+    const FORM: &'static str = "domains and paths, separated by commas";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        list(text, MAX_SCOPES)
     }
 }
 

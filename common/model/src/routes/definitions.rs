@@ -13,6 +13,14 @@ use super::{
 };
 use crate::{service::container, team::proxies::Claim};
 
+/// The types of Traefik's services that labels cannot define.
+const FILE_ONLY: [&str; 4] = [
+    "failover.",
+    "highestrandomweight.",
+    "mirroring.",
+    "weighted.",
+];
+
 /// Identifies an object within its stack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
@@ -126,6 +134,15 @@ impl<'a> Definitions<'a> {
             ["traefik", "enable"] => self.enable = Enable::No,
             ["traefik", "swarm" | "docker", "network"] => self.network = Some(value),
             ["traefik", "swarm" | "docker", "lbswarm"] => self.uses_virtual_ip = is_true,
+            // Traefik has these options only in files, and ignores them in labels.
+            [
+                "traefik",
+                "http" | "tcp",
+                "serverstransports" | "models",
+                ..,
+            ] => {}
+            ["traefik", _, "services", _, option]
+                if FILE_ONLY.iter().any(|start| option.starts_with(start)) => {}
             ["traefik", protocol, kinds, name, option]
                 if let Some(key) = Key::parse(protocol, kinds, name) =>
             {

@@ -56,6 +56,9 @@ fn dot_segments() -> Rule {
 pub(super) fn apply(mut route: Route<'_>) -> Vec<Route<'_>> {
     let guards = match (&route.target, route.protocol) {
         (Target::Backend(backend), Protocol::Http) => backend.guards.clone(),
+        // A redirect shows nothing of the service.
+        (Target::External(name), _) if name == "noop@internal" => return vec![route],
+        (_, Protocol::Http) => Guards::of(route.service),
         _ => return vec![route],
     };
     let guards = guards.unwrap_or_else(|why| {
@@ -71,9 +74,23 @@ pub(super) fn apply(mut route: Route<'_>) -> Vec<Route<'_>> {
         },
     };
     let scopes = inner_scopes(&route, &guards, &whole);
-    if scopes.iter().any(|scope| !scope.path.is_root()) {
-        route.rule = route.rule.map(|rule| rule.except(dot_segments()));
+    let is_inside = |scope: &&Scope| {
+        whole.path.covers(&scope.path) && scope.domain.iter().all(|host| route.may_match(host))
+    };
+    let mut excluded = Vec::from_iter(guards.except.iter().filter(is_inside).map(|scope| {
+        let host = scope.domain.iter().map(|host| Rule::of_hosts([host]));
+        host.fold(any_spelling(&scope.path), Rule::and)
+    }));
+    if guards
+        .scopes()
+        .chain(&guards.except)
+        .any(|scope| !scope.path.is_root())
+    {
+        excluded.push(dot_segments());
     }
+    route.rule = route
+        .rule
+        .map(|rule| excluded.into_iter().fold(rule, Rule::except));
     let mut routes = vec![protect(route.clone(), Guard::at(&guards, &whole))];
     for scope in &scopes {
         let guard = Guard::at(&guards, scope);

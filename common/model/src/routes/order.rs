@@ -178,7 +178,9 @@ fn close_duplicates(routes: &mut [Route<'_>]) {
             Entry::Vacant(free) => _ = free.insert(&*route),
             Entry::Occupied(taken) => {
                 let owner = taken.get();
-                if !route.has_target_of(owner) || route.is_protected() && !owner.is_protected() {
+                // A route with a lower priority is a fallback, for the time in which the other one has no task.
+                let is_rival = route.priority == owner.priority && !route.has_target_of(owner);
+                if is_rival || route.is_protected() && !owner.is_protected() {
                     route.close(Fault::Shadowed(owner.service.annotations().name.clone()));
                 }
             }
@@ -224,6 +226,10 @@ fn exclude_protected(routes: &mut Vec<Route<'_>>) {
 fn excluded(route: &Route<'_>, router: &Route<'_>, is_router_higher: bool) -> Option<Rule> {
     let rule = router.rule.as_ref()?;
     let is_named = !router.hosts.is_disjoint(&route.hosts);
+    // The catch-all router of another stack gets only the requests that its priority gives it.
+    if !is_named && stack(router.service) != stack(route.service) {
+        return None;
+    }
     if route.is_router() {
         // If a regular expression is not valid, Traefik drops the barrier too. It then also drops this route.
         let may_overlap = is_named
@@ -233,10 +239,9 @@ fn excluded(route: &Route<'_>, router: &Route<'_>, is_router_higher: bool) -> Op
             router.protocol == Protocol::Http && router.is_protected() && rule.has_regexp();
         return (is_router_higher && is_needed && may_overlap).then(|| rule.clone());
     }
-    // A protected router goes before a domain with any priority, unless it is the catch-all of another stack.
+    // A protected router goes before a domain with any priority.
     let host = route.only_host()?;
-    let is_meant = is_named || is_router_higher || stack(router.service) == stack(route.service);
-    if !is_meant || !router.may_match(host) {
+    if !router.may_match(host) {
         None
     } else if router.protocol == Protocol::Tcp || router.checks.contains(&Check::TlsOptions) {
         // Such a router decides during the TLS handshake. Another route for its domain would turn that off.

@@ -5,8 +5,8 @@ use skep_proto::v1::ServiceSpec;
 use crate::{
     https::{self, Domain},
     labels::{
-        self, DOMAIN, DOMAIN_ALLOW, DOMAIN_PASSWORD, DOMAIN_PORT, DOMAIN_PROTOCOL, DOMAIN_REDIRECT,
-        Owner,
+        self, DOMAIN, DOMAIN_ALLOW, DOMAIN_EXCEPT, DOMAIN_PASSWORD, DOMAIN_PORT, DOMAIN_PROTOCOL,
+        DOMAIN_REDIRECT, Owner,
         scoped::{Allow, Password, Scope, Scoped},
     },
     service::container,
@@ -36,6 +36,8 @@ pub struct Guards {
     pub password: Scoped<Password>,
     /// The value of [`DOMAIN_ALLOW`].
     pub allow: Scoped<Allow>,
+    /// The value of [`DOMAIN_EXCEPT`].
+    pub except: Vec<Scope>,
 }
 
 impl Guards {
@@ -68,6 +70,7 @@ impl Guards {
         let guards = Self {
             password: DOMAIN_PASSWORD.read(labels)?,
             allow: DOMAIN_ALLOW.read(labels)?,
+            except: DOMAIN_EXCEPT.read(labels)?,
         };
         guards
             .scopes()
@@ -173,7 +176,11 @@ pub fn mistake(spec: &ServiceSpec) -> Option<String> {
 /// Whether a manager without [`ROUTES`](crate::features::ROUTES) would misread the labels of a service.
 pub fn has_new_labels(spec: &ServiceSpec) -> bool {
     let labels = &spec.annotations().labels;
-    let new = [DOMAIN_REDIRECT.name, DOMAIN_PROTOCOL.name];
+    let new = [
+        DOMAIN_EXCEPT.name,
+        DOMAIN_REDIRECT.name,
+        DOMAIN_PROTOCOL.name,
+    ];
     let mut domains = labels
         .get(DOMAIN.name)
         .into_iter()
@@ -185,64 +192,4 @@ pub fn has_new_labels(spec: &ServiceSpec) -> bool {
         || labels
             .get(DOMAIN_PORT.name)
             .is_some_and(|text| text.parse::<u16>().is_err())
-}
-
-/// Returns an error for each path that another service takes away from a password or an allow-list.
-pub fn gaps(specs: &[&ServiceSpec]) -> Vec<String> {
-    let mut errors = Vec::new();
-    let all = specs.iter().filter_map(|spec| {
-        let name = &spec.annotations().name;
-        Some((name, https::addresses(spec), Guards::of(spec).ok()?))
-    });
-    let all = Vec::from_iter(all);
-    let protected = all
-        .iter()
-        .filter(|(.., guards)| *guards != Guards::default());
-    for (outer, outer_addresses, guards) in protected {
-        for (inner, addresses, own) in all.iter().filter(|(name, ..)| name != outer) {
-            for address in addresses {
-                let taken = Scope::from(address);
-                if !outer_addresses
-                    .iter()
-                    .any(|outer| Scope::from(outer).covers(&taken))
-                {
-                    continue;
-                }
-                let below = guards.scopes().filter(|scope| scope.overlaps(address));
-                let below = below.filter(|scope| address.path.covers(&scope.path));
-                for path in below.map(|scope| &scope.path).chain([&address.path]) {
-                    let scope = Scope {
-                        path: path.clone(),
-                        ..taken.clone()
-                    };
-                    let has_password = guards
-                        .password
-                        .at(&scope)
-                        .is_some_and(|found| found.0.is_some());
-                    let has_list = guards
-                        .allow
-                        .at(&scope)
-                        .is_some_and(|found| found.0.is_some());
-                    for (label, is_lost, open) in [
-                        (
-                            DOMAIN_PASSWORD.name,
-                            has_password && own.password.at(&scope).is_none(),
-                            "none",
-                        ),
-                        (
-                            DOMAIN_ALLOW.name,
-                            has_list && own.allow.at(&scope).is_none(),
-                            "all",
-                        ),
-                    ] {
-                        errors.extend(is_lost.then(|| format!(
-                            "{inner} serves {scope} without the label {label} of {outer}; give it that label too, or {label}={open}"
-                        )));
-                    }
-                }
-            }
-        }
-    }
-    errors.dedup();
-    errors
 }

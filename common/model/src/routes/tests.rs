@@ -250,11 +250,82 @@ fn a_second_service_takes_no_path_out_of_a_password_unnoticed() {
             &format!("skep.domain=a.example/api|skep.domain.{inner}"),
         );
         assert_eq!(
-            settings::gaps(&[&web, &api]).len(),
+            table(&[web, api]).gaps("shop").len(),
             count,
             "{outer} {inner}"
         );
     }
+}
+
+#[test]
+fn a_router_takes_no_path_out_of_a_password_unnoticed() {
+    let (domain, router) = ("skep.domain=a.example", &*format!(".routers.r.rule={HOST}"));
+    let (path, path_router) = (
+        "skep.domain=a.example/admin",
+        &*format!(".routers.r.rule={ADMIN}"),
+    );
+    let own_password = format!("{path_router}|.routers.r.middlewares=m|{PASSWORD}");
+    for (outer, inner, count) in [
+        (domain, path_router, 1),
+        (router, path, 1),
+        (domain, &own_password, 0),
+    ] {
+        let specs = with_proxy(&[
+            ("shop_web", &format!("{outer}|skep.domain.password=a")),
+            ("shop_api", inner),
+        ]);
+        assert_eq!(table(&specs).gaps("shop").len(), count, "{outer} {inner}");
+    }
+}
+
+#[test]
+fn no_other_route_of_a_service_reaches_a_protected_path() {
+    let password = "skep.domain.password=staff for /admin";
+    let sibling = format!("skep.domain=a.example, a.example/api|{password}");
+    expect(
+        &[("shop_web", &sibling)],
+        &[("a/api/..%2Fadmin", "404"), ("a/api", "shop_web:80")],
+    );
+    let absent = "skep.domain=a.example|skep.domain.except=a.example/admin";
+    expect(
+        &[("shop_web", absent)],
+        &[("a/Admin", "404"), ("a/", "shop_web:80")],
+    );
+    for (service, answer) in [("api@internal", " staff"), ("missing", "503")] {
+        let labels = format!(".routers.r.rule={ADMIN}|.routers.r.service={service}|{password}");
+        expect(
+            &[
+                ("shop_web", &labels),
+                ("shop_open", "skep.domain=a.example"),
+            ],
+            &[("a/admin", answer)],
+        );
+    }
+}
+
+#[test]
+fn labels_that_traefik_ignores_or_drops_leave_a_domain_alone() {
+    let ssh = "traefik.tcp.routers.ssh.rule=HostSNI(`*`)|traefik.tcp.routers.ssh.entrypoints=ssh|\
+               traefik.tcp.routers.ssh.middlewares=m|traefik.tcp.middlewares.m.ipallowlist.sourcerange=::1";
+    let ignored = format!(
+        ".routers.r.rule={HOST}|.serversTransports.x.insecureSkipVerify=true|.services.s.weighted.sticky=true"
+    );
+    for labels in [ssh, &ignored] {
+        expect(
+            &[("shop_web", &format!("skep.domain=a.example|{labels}"))],
+            &[("a/", "shop_web:80")],
+        );
+    }
+    let other = format!(
+        ".routers.r.rule=HostRegexp(`^[a-Z]+[.]previews[.]example$`)|.routers.r.middlewares=m|{PASSWORD}"
+    );
+    let specs = with_proxy(&[("shop_web", "skep.domain=a.example"), ("blog_web", &other)]);
+    assert!(
+        table(&specs)
+            .routes
+            .iter()
+            .any(|route| route.rule() == HOST)
+    );
 }
 
 #[test]

@@ -106,6 +106,9 @@ fn route<'d, 'a>(router: Defined<'d, 'a>, names: &Names<'d, 'a>) -> Route<'a> {
     if let Err(fault) = choose_target(&mut route, by, options.get("service"), names) {
         route.close(fault);
     }
+    if route.entry_points.is_empty() {
+        route.checks.clear();
+    }
     route
 }
 
@@ -127,7 +130,13 @@ fn choose_entry_points(route: &mut Route<'_>, list: &str, proxies: &Proxies<'_>)
     let known = BTreeSet::from_iter(items(list).filter_map(|name| proxies.entry_point(name)));
     match items(list).next() {
         _ if !known.is_empty() => route.entry_points = known,
-        Some(name) => route.close(Fault::EntryPoint(name.chars().take(100).collect())),
+        Some(name) => {
+            route.close(Fault::EntryPoint(name.chars().take(100).collect()));
+            // Only a router for HTTP can be meant for port 443.
+            route
+                .entry_points
+                .retain(|_| route.protocol == Protocol::Http);
+        }
         // Traefik gives a router for UDP all entry points for UDP.
         None if route.protocol == Protocol::Udp => route.entry_points.clear(),
         None => {}
