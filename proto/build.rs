@@ -48,9 +48,10 @@ const OWN_FILES: [&str; 23] = [
 ];
 
 /// More files of our own package. The crate in `internal/` has their Rust types.
-const INTERNAL_FILES: [&str; 6] = [
+const INTERNAL_FILES: [&str; 7] = [
     "adoption",
     "expiry",
+    "growth",
     "image_cache",
     "inventory",
     "preflight",

@@ -5,9 +5,10 @@ use std::{env, error::Error, fs, path::PathBuf};
 use tonic_prost_build::manual::{Builder, Method, Service};
 
 /// Each file becomes a module with its name.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "adoption",
     "expiry",
+    "growth",
     "image_cache",
     "inventory",
     "preflight",

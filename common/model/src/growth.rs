@@ -1,9 +1,7 @@
 //! The conditions under which an overlay network can get another subnet while it is in use.
 
-use skep_proto::{
-    skep::NetworkGrowth,
-    v1::{Network, Node},
-};
+use skep_proto::v1::{Network, Node};
+use skep_proto_internal::growth::NetworkGrowth;
 
 use crate::{features::GROWTH, https, node, overlay::OVERLAY, resource::Kind};
 

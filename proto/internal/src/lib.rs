@@ -15,6 +15,12 @@ pub mod expiry {
     tonic::include_proto!("expiry/skep.v1");
 }
 
+/// The request for another subnet of a network.
+#[allow(missing_docs, clippy::all)]
+pub mod growth {
+    tonic::include_proto!("growth/skep.v1");
+}
+
 /// The images on nodes, and the service `ImageCaches`.
 #[allow(missing_docs, clippy::all)]
 pub mod image_cache {

@@ -9,9 +9,10 @@ use skep_model::{
     resource,
 };
 use skep_proto::{
-    skep::{NetworkGrowth, SharedNetwork},
+    skep::SharedNetwork,
     v1::{IpamConfig, Network, Node, Resource, ipam_config::AddressFamily},
 };
+use skep_proto_internal::growth::NetworkGrowth;
 use skep_store::{AnyObject, By, Snapshot};
 
 use super::{

@@ -8,12 +8,13 @@ use skep_model::{
     resource,
 };
 use skep_proto::{
-    skep::{NetworkGrowth, SharedNetwork},
+    skep::SharedNetwork,
     v1::{
         Cluster, Extension, Network, Node, PluginDescription, PortConfig, Service, TaskState,
         update_config::UpdateOrder, update_status::UpdateState,
     },
 };
+use skep_proto_internal::growth::NetworkGrowth;
 use skep_store::{By, Task};
 
 use super::SECOND;

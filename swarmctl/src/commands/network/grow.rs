@@ -9,10 +9,8 @@ use skep_model::{
     growth::{MAX_SUBNETS, blocker},
     overlay::OVERLAY,
 };
-use skep_proto::{
-    skep::NetworkGrowth,
-    v1::{ListNetworksRequest, ListNodesRequest, Network},
-};
+use skep_proto::v1::{ListNetworksRequest, ListNodesRequest, Network};
+use skep_proto_internal::growth::NetworkGrowth;
 use tokio::time::{sleep, timeout};
 
 use crate::{Error, commands::Session};
