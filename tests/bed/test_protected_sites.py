@@ -44,7 +44,9 @@ def with_routers(version: int) -> dict[str, object]:
 
 def with_labels(version: int) -> dict[str, object]:
     password = f"skep.domain.password=staff for {domains(LABELLED)}, /admin"
-    return {"web": mirror(f"skep.domain={domains(LABELLED + LABELLED_PATHS)}", password, environment=[f"NAME={version}"])}
+    return {
+        "web": mirror(f"skep.domain={domains(LABELLED + LABELLED_PATHS)}", password, environment=[f"NAME={version}"])
+    }
 
 
 class Sites:
@@ -108,7 +110,9 @@ def test_no_protected_byte_leaves_through_an_upgrade_deploys_restarts_and_a_powe
     with Load(*[partial(sites.try_without_password, server) for server in sites.servers], pause=0.2) as load:
         sites.deploy("new", with_labels(1))
         sites.wait_served(OLD_PAGES + NEW_PAGES)
-        wait("a proxy without the socket", lambda: "docker.sock" not in sites.run("service inspect skep-https"), pause=1)
+        wait(
+            "a proxy without the socket", lambda: "docker.sock" not in sites.run("service inspect skep-https"), pause=1
+        )
         sites.deploy("old", with_routers(2))
         sites.deploy("new", with_labels(2))
         sites.run("service scale old_web=0 old_login=0 new_web=0")

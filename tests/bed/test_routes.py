@@ -163,7 +163,13 @@ def test_grpc_gets_http_2_with_its_trailers_on_a_port_of_its_own(proxy: Proxy) -
 def sample_labels() -> dict[str, str]:
     """Returns a label for each option that Skep passes on. Each has an object of its own."""
     labels, section = [], ""
-    samples = {"text": "a {{b}} \u0085\u2028 \U0001f41d", "bool": "T", "int": "+7", "section": "true", "duration": "1m.5s"}
+    samples = {
+        "text": "a {{b}} \u0085\u2028 \U0001f41d",
+        "bool": "T",
+        "int": "+7",
+        "section": "true",
+        "duration": "1m.5s",
+    }
     for number, line in enumerate(OPTIONS.read_text().splitlines()):
         if line.startswith("["):
             section = line.strip("[]")
@@ -295,7 +301,8 @@ def test_a_proxy_of_an_earlier_release_loses_its_socket_without_a_failed_request
     def has_socket() -> bool:
         return proxy.tasks("skep-https")[0].path("/var/run/docker.sock").exists()
 
-    old = "--env-add TRAEFIK_PROVIDERS_SWARM_EXPOSEDBYDEFAULT=false --env-add TRAEFIK_PROVIDERS_SWARM_NETWORK=skep-https"
+    old = "--env-add TRAEFIK_PROVIDERS_SWARM_EXPOSEDBYDEFAULT=false"
+    old += " --env-add TRAEFIK_PROVIDERS_SWARM_NETWORK=skep-https"
     old += " --mount-add type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock"
     with Load(visit):
         proxy.ctl(f"service update --detach {old} --constraint-rm engine.labels.skep.version!=0.2.0 skep-https")
