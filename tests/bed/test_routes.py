@@ -82,7 +82,7 @@ def test_one_label_for_each_need(proxy: Proxy) -> None:
     with pytest.raises(ChildProcessError, match="in use as the password"):
         proxy.ctl("secret rm shop_staff-v3")
     proxy.ctl("stack rollback shop")
-    proxy.expect({"shop/admin": 200}, login("bee:wax"))
+    proxy.expect({"shop/admin": 200}, LOGIN)
     assert proxy.ask("shop").facts["task"] == task
     proxy.ctl("stack rm shop")
     assert "staff" not in proxy.ctl("secret ls")
