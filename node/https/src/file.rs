@@ -13,7 +13,7 @@ use crate::{
 /// The start of the paths at which an authority asks.
 pub(crate) const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-/// Above that of the redirection to HTTPS.
+/// Higher than the priority of the redirect to HTTPS.
 const CHALLENGE_PRIORITY: u32 = 2_000_000;
 
 /// Returns the file, in JSON, which is also YAML. `whole` has the routes of the services.

@@ -10,7 +10,7 @@ const MAX_PATH: usize = 200;
 /// The longest entry that is decoded, in bytes.
 const MAX_TEXT: usize = 1000;
 
-/// A path without a final slash, so that of a whole domain is empty. It is safe inside of a rule or a URL.
+/// A path without a final slash. The path of a whole domain is empty. A path is safe inside of a rule or a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Path(String);
 

@@ -135,7 +135,7 @@ pub struct Member<'a> {
 #[derive(Clone, Debug)]
 pub(super) enum PortLabel {
     Domain(Address),
-    /// That of the Traefik service with this name.
+    /// The port label of the Traefik service with this name.
     Traefik(Protocol, String),
 }
 
@@ -173,7 +173,7 @@ impl Backend<'_> {
 pub struct Route<'a> {
     /// The service that has its label.
     pub service: &'a ServiceSpec,
-    /// That label.
+    /// The address or the router from which it comes.
     pub origin: Origin,
     /// The part of the origin's requests that it has, if a password or an allow-list divides them.
     pub scope: Option<Scope>,
