@@ -106,6 +106,9 @@ def test_removed_stacks_leave_nothing_behind(bed: Bed, kind: str) -> None:
             # there are two. From then on it is never missing, so a third one still fails the test.
             rules = re.sub(r"(counter jump DOCKER-USER)\s+\1", r"\1", rules)
         assert not re.search(r"\b80\d\d\b", rules), rules
+        # The node adds its rules for iptables a moment after its own tables. A size without them would be too small.
+        assert rules.count("counter jump skep-") == 2, rules
+        assert rules.count("== 0x00000000 accept") == rules.count("skep-forward {"), rules
         assert len(rules.split()) <= sizes.setdefault(node.name, len(rules.split())), rules
         return True
 
