@@ -22,7 +22,7 @@ use super::{
     cluster::Cluster,
     disk::{self, DiskFault, Place},
     ledger::Content,
-    managers::SOCKET,
+    managers::{MANAGERS, SOCKET},
     node::{Node, Presence},
     operator::{self, INTERVAL},
 };
@@ -122,13 +122,9 @@ async fn follow(cluster: &Cluster, texts: Vec<String>) -> Result<(), Vec<String>
 
 async fn apply(cluster: &Cluster, remedy: &str) -> Result<(), String> {
     // The managers of this cluster cannot run tasks, so the user activates a worker instead.
-    let remedy = cluster
-        .managers
-        .members
+    let remedy = MANAGERS
         .iter()
-        .fold(remedy.to_owned(), |text, manager| {
-            text.replace(&manager.node_id, "NODE")
-        });
+        .fold(remedy.to_owned(), |text, name| text.replace(name, "NODE"));
     let archive = format!("{}.tar", remedy.split(' ').nth(3).unwrap_or_default());
     let archive = if Path::new(&archive).exists() {
         archive
