@@ -48,13 +48,14 @@ const OWN_FILES: [&str; 23] = [
 ];
 
 /// More files of our own package. The crate in `internal/` has their Rust types.
-const INTERNAL_FILES: [&str; 7] = [
+const INTERNAL_FILES: [&str; 8] = [
     "adoption",
     "expiry",
     "growth",
     "image_cache",
     "inventory",
     "preflight",
+    "reachability",
     "variables",
 ];
 

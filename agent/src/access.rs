@@ -164,10 +164,11 @@ fn root(process: &MainProcess) -> io::Result<Root> {
     })
 }
 
-/// Connects to a port in the network of a task. A program may listen on only one of its addresses.
-async fn connect(process: MainProcess, port: u32) -> Result<tokio::net::TcpStream, Status> {
-    let port = u16::try_from(port)
-        .map_err(|_| Status::invalid_argument("the port number must be at most 65535"))?;
+/// Runs blocking work in the network namespace of a task.
+pub(crate) async fn in_network<T: Send + 'static>(
+    process: MainProcess,
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
     let inside = move || {
         let namespace = process.open("ns/net").map_err(unreachable)?;
         if namespace.metadata()?.ino() != fs::metadata("/proc/thread-self/ns/net")?.ino() {
@@ -175,6 +176,21 @@ async fn connect(process: MainProcess, port: u32) -> Result<tokio::net::TcpStrea
                 move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
             moved.map_err(|error| unreachable(error.into()))?;
         }
+        work()
+    };
+    // The thread stays in the namespace, so it must not be one of a pool.
+    let (done, result) = oneshot::channel();
+    thread::Builder::new().spawn(move || done.send(inside()).is_ok())?;
+    result
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Connects to a port in the network of a task. A program may listen on only one of its addresses.
+async fn connect(process: MainProcess, port: u32) -> Result<tokio::net::TcpStream, Status> {
+    let port = u16::try_from(port)
+        .map_err(|_| Status::invalid_argument("the port number must be at most 65535"))?;
+    let inside = move || {
         let loopback = [
             IpAddr::from(Ipv4Addr::LOCALHOST),
             Ipv6Addr::LOCALHOST.into(),
@@ -191,12 +207,7 @@ async fn connect(process: MainProcess, port: u32) -> Result<tokio::net::TcpStrea
             ))
         })
     };
-    // The thread stays in the namespace, so it must not be one of a pool.
-    let (done, connected) = oneshot::channel();
-    thread::Builder::new().spawn(move || done.send(inside()).is_ok())?;
-    let connection = connected
-        .await
-        .map_err(|error| Status::internal(error.to_string()))??;
+    let connection = in_network(process, inside).await?;
     connection.set_nonblocking(true)?;
     Ok(tokio::net::TcpStream::from_std(connection)?)
 }

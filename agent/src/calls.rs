@@ -22,6 +22,7 @@ use crate::{
     cluster_images,
     error::Error,
     executor::{Executor, Failure},
+    inspection,
     kept_logs::Readers,
     preflight,
     usage::Meter,
@@ -171,6 +172,10 @@ impl Callee {
                 let checked =
                     preflight::check(executor, &self.meter.state_dir, decode(encoded)?).await?;
                 reply.reports.result = checked.encode_to_vec().into();
+            }
+            Some(Call::InspectTask(encoded)) => {
+                let found = inspection::inspect(&self.worker, decode(encoded)?).await?;
+                reply.reports.result = found.encode_to_vec().into();
             }
             // Without volumes, the node has no projects either.
             Some(Call::AdoptionStep(encoded)) => {

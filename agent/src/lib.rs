@@ -43,6 +43,7 @@ pub mod executor;
 mod failure;
 mod host_paths;
 mod image_cache;
+mod inspection;
 mod isolation;
 mod kept_logs;
 mod leases;

@@ -4,6 +4,7 @@
 //! other input.
 
 mod access;
+mod addresses;
 mod advice;
 mod affected;
 mod causes;
@@ -117,6 +118,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     users::check(facts, &mut findings);
     causes::link(facts, &mut findings);
     affected::add_stacks(facts, &mut findings);
+    addresses::check(facts, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings
 }

@@ -52,6 +52,8 @@ mod mirror;
 mod network_usage;
 pub mod notify;
 pub mod pem;
+#[doc(hidden)]
+pub mod reachability;
 mod relay;
 pub mod resources;
 mod seen_lines;

@@ -28,6 +28,7 @@ use crate::{
     logbroker::LogBroker,
     networks,
     node_commands::CommandBroker,
+    reachability::keep_checking,
     reconcile::drive,
     roles::{self, Group},
     task_group::TaskGroup,
@@ -182,6 +183,11 @@ impl Leader {
                 crate::volumes::standbys::keep_standbys(broker.clone()),
                 crate::volumes::watch_unwritten(broker)
             );
+        });
+        let (broker, restored) = (self.command_broker.clone(), store.clone());
+        tasks.spawn("checks of addresses", async move {
+            backup::resumed(&restored).await;
+            keep_checking(broker).await;
         });
         let of_the_ca: [Box<dyn Reconciler>; 2] = [
             Box::new(Signer::new(cluster_id.clone())),

@@ -49,6 +49,7 @@ mod node_commands;
 pub mod observer;
 mod overlays;
 mod preflight;
+mod reachability;
 mod reconcile;
 mod resource_allocator;
 mod roles;

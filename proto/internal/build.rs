@@ -5,13 +5,14 @@ use std::{env, error::Error, fs, path::PathBuf};
 use tonic_prost_build::manual::{Builder, Method, Service};
 
 /// Each file becomes a module with its name.
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "adoption",
     "expiry",
     "growth",
     "image_cache",
     "inventory",
     "preflight",
+    "reachability",
     "variables",
 ];
 /// Messages with secrets. `src/hidden.rs` implements their `Debug`.

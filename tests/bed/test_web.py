@@ -37,12 +37,15 @@ class Page:
         with self.call(name, body) as answer:
             return answer.status
 
-    def nodes(self) -> dict[str, Any]:
-        """Returns the nodes of the first event, by name. Fails until the page has read the cluster."""
+    def state(self) -> Any:
+        """Returns the first event. Fails until the page has read the cluster."""
         with self.call("events") as events:
             state = json.loads(events.readline().removeprefix(b"data: "))
         assert state["loaded"], state["problem"]
-        return {node["name"]: node for node in state["nodes"].values()}
+        return state
+
+    def nodes(self) -> dict[str, Any]:
+        return {node["name"]: node for node in self.state()["nodes"].values()}
 
 
 def test_the_page_is_carried_to_the_user_and_outlives_the_first_server(bed: Bed) -> None:

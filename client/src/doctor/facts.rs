@@ -23,7 +23,7 @@ use skep_proto::{
 };
 
 use super::process::Process;
-use crate::{SubnetUsage, https::Site, notify::ReceiverState};
+use crate::{SubnetUsage, https::Site, notify::ReceiverState, reachability::AddressCheck};
 
 /// The state of the cluster that the checks examine.
 #[derive(Debug, Clone)]
@@ -57,6 +57,8 @@ pub(super) struct Facts {
     pub receivers: Vec<ReceiverState>,
     /// The domains, if the cluster has the network of the proxy.
     pub sites: Vec<Site>,
+    /// The last checks of the domains and the published ports.
+    pub checks: Vec<AddressCheck>,
     /// The seconds by which clocks are ahead, by node ID. Nodes are only asked if a clock seems wrong.
     pub clocks: BTreeMap<String, i64>,
     /// Empty if the manager has an older version.
@@ -89,6 +91,7 @@ impl Facts {
             users: Vec::new(),
             receivers: Vec::new(),
             sites: Vec::new(),
+            checks: Vec::new(),
             clocks: BTreeMap::new(),
             surroundings: ManagerSurroundings::default(),
             process: Err("it was not read".to_owned()),

@@ -22,7 +22,10 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{clocks, deploys, facts::Facts, process};
-use crate::{Client, Error, Objects, https, inventory, network_usage, notify, resources, standbys};
+use crate::{
+    Client, Error, Objects, https, inventory, network_usage, notify, reachability, resources,
+    standbys,
+};
 
 /// The time in which the nodes must have looked for a Compose project.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -146,6 +149,7 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     {
         facts.sites = or_none(https::sites(client, &facts.services).await)?;
     }
+    facts.checks = reachability::last(client, Vec::new()).await?;
     facts.reports = client.network_reports().await?;
     if !clocks::of_tasks(facts).is_empty() {
         facts.clocks = read_clocks(client, facts).await.unwrap_or_default();

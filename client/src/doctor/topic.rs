@@ -70,7 +70,7 @@ kinds! {
     Job = "job", "services", 0, "A job has failed, hangs, cannot start, or has missed a scheduled run.";
     Deploy = "deploy", "services", 0, "The last deploy of a stack has failed or was interrupted.";
     DockerSocket = "docker-socket", "services", 0, "A service does not see the cluster through Docker's socket.";
-    Proxy = "proxy", "https", 40, "Services have domains, and no manager runs the proxy.";
+    Proxy = "proxy", "https", 40, "Services have domains, and the proxy does not run, does not answer, or lacks its port.";
     Domain = "domain", "https", 120, "A domain has no certificate, its renewal fails, or a custom certificate \
         expires within 14 days.";
     Image = "image", "images", 40, "No running node stores a pushed image.";
@@ -92,6 +92,7 @@ kinds! {
     ForeignWriter = "foreign-writer", "volumes", 0, "A container outside Skep writes to a task's data or to a stale copy.";
     NodeDrained = "node-drained", "nodes", 40, "Tasks or standbys wait for a node that is drained or paused.";
     UserKey = "user-key", "users", 0, "The key of a user or a pipeline expires within 14 days, or has expired in the last 14 days.";
+    Address = "address", "https", 0, "Tasks run, but a domain or a published port of their service does not answer.";
 }
 
 /// The subject of a finding, and its relation to others.

@@ -1,7 +1,7 @@
 //! Makes the changes of a plan, and records them.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skep_client::Client;
+use skep_client::{Client, reachability};
 use skep_compose::{Payload, PayloadKind};
 use skep_model::labels::Labels;
 use skep_proto::{
@@ -10,8 +10,11 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, routes, rules::Home,
-    summary, versions,
+    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, routes,
+    rules::Home,
+    summary,
+    verify::{self, Baseline},
+    versions,
 };
 
 /// The number of secrets and configs that are sent at a time.
@@ -30,7 +33,10 @@ pub async fn confirm(
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let result = Box::pin(rollout::run(client, state, plan, None, options, report)).await;
+    let mut result = Box::pin(rollout::run(client, state, plan, None, options, report)).await;
+    if result.is_ok() {
+        result = Box::pin(verify::run(client, state, plan, None, options, report)).await;
+    }
     summarized(client, &state.stack, result).await
 }
 
@@ -47,6 +53,7 @@ pub async fn apply(
     report: &mut impl FnMut(Event),
 ) -> Result<u64, Error> {
     let stack = &state.stack;
+    let baseline = Baseline::read(client, state, options).await?;
     lock.renew().await?;
     for network in &plan.networks {
         let request = &CreateNetworkRequest {
@@ -106,6 +113,17 @@ pub async fn apply(
     if result.is_ok() {
         result = remove::remove_services(client, &serving).await;
     }
+    if result.is_ok() {
+        result = Box::pin(verify::run(
+            client,
+            state,
+            plan,
+            Some(&baseline),
+            options,
+            report,
+        ))
+        .await;
+    }
     revision.set_outcome(match &result {
         Ok(()) if options.detach => Outcome::Detached,
         Ok(()) => Outcome::Done,
@@ -131,9 +149,13 @@ async fn summarized(client: &Client, stack: &str, result: Result<(), Error>) -> 
         return result;
     };
     if let Ok(state) = State::read(client, stack).await {
+        let ids = state.own_services().map(|service| service.id.clone());
+        let checks = reachability::last(client, ids.collect())
+            .await
+            .unwrap_or_default();
         advice += &format!(
             "\nThe services of {stack} now:\n{}",
-            summary::lines(&state).join("\n")
+            summary::lines(&state, &checks).join("\n")
         );
     }
     Err(Error::Failed { cause, advice })

@@ -53,6 +53,7 @@ pub mod teardown;
 mod tests;
 pub mod unset;
 pub mod variables;
+mod verify;
 mod versions;
 mod volumes;
 mod watch;

@@ -159,7 +159,12 @@ pub(crate) async fn run(
 }
 
 /// Joins the descriptions of the failed services, and adds the remedy.
-fn failure(state: &State, plan: &Plan, mut lines: Vec<String>, waiting: &[&Step]) -> Error {
+pub(crate) fn failure(
+    state: &State,
+    plan: &Plan,
+    mut lines: Vec<String>,
+    waiting: &[&Step],
+) -> Error {
     if !waiting.is_empty() {
         let names = Vec::from_iter(waiting.iter().map(|step| step.name()));
         lines.push(format!("Not changed: {}", names.join(", ")));

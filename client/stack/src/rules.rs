@@ -36,6 +36,7 @@ pub use self::{
 };
 pub(crate) use self::{
     images::for_rollback,
+    updates::has_health_check,
     wanted::{allows, first_task},
 };
 use crate::{Error, State, compare};

@@ -1,5 +1,6 @@
 //! Describes what runs after a failed deploy. This module does no I/O.
 
+use skep_client::reachability::{AddressCheck, State as Reached};
 use skep_model::{
     image::without_digest,
     service::{container, is_job},
@@ -9,7 +10,7 @@ use skep_proto::v1::{Service, ServiceSpec, Task, TaskState, service_spec::Mode};
 use crate::{State, compare, history};
 
 /// Returns a line for each service of the stack: whether it is up, and its version.
-pub(crate) fn lines(state: &State) -> Vec<String> {
+pub(crate) fn lines(state: &State, checks: &[AddressCheck]) -> Vec<String> {
     let mut services = Vec::from_iter(
         state
             .own_services()
@@ -22,7 +23,7 @@ pub(crate) fn lines(state: &State) -> Vec<String> {
         .max()
         .unwrap_or_default();
     let line = |(name, service): (&String, &Service)| {
-        format!("  {name:width$}  {}", describe(state, service))
+        format!("  {name:width$}  {}", describe(state, service, checks))
     };
     let missing = state
         .history
@@ -36,7 +37,9 @@ pub(crate) fn lines(state: &State) -> Vec<String> {
     services.into_iter().map(line).chain(missing).collect()
 }
 
-fn describe(state: &State, service: &Service) -> String {
+fn describe(state: &State, service: &Service, checks: &[AddressCheck]) -> String {
+    let mut own = checks.iter().filter(|check| check.service_id == service.id);
+    let answers = own.all(|check| matches!(check.state(), Reached::Up | Reached::Unused));
     let (spec, tasks) = (service.spec(), Vec::from_iter(state.tasks_of(service)));
     let is_up = |task: &&&Task| {
         task.status().state() == TaskState::Running
@@ -64,7 +67,7 @@ fn describe(state: &State, service: &Service) -> String {
         }
         ([], false) => (format!("down, {count}"), vec![version(state, spec)]),
         _ => (
-            format!("up, {count}"),
+            format!("{}, {count}", if answers { "up" } else { "not answering" }),
             Vec::from_iter(
                 running
                     .iter()

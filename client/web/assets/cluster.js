@@ -10,6 +10,8 @@ export const cluster = {
   ends: new Map(),
   managers: { leader: "", members: [], voters: 0, reachable: 0, needed: 0 },
   waits: {},
+  /** The worst failed check of a domain or a published port, by service. */
+  failing: {},
   lately: [],
 };
 
@@ -21,7 +23,7 @@ const lastEnded = new Map();
 
 /** Applies a message from the server. Returns a summary of the changes. */
 export function take(message) {
-  for (const part of ["problem", "managers", "waits", "lately", "loaded"]) {
+  for (const part of ["problem", "managers", "waits", "failing", "lately", "loaded"]) {
     if (part in message) cluster[part] = message[part];
   }
   const isWhole = "loaded" in message;

@@ -28,6 +28,8 @@ export function condition(service) {
   if (service.mode.endsWith("job")) return as("job", end?.failed && !running ? end.reason || "it has failed" : "");
   if (service.stopped) return as("stopped");
   const isRestarted = end?.failed && now() - end.at < RECENT && end.at >= (service.update?.started ?? 0) && service.update?.state !== "rolled back";
+  const failing = running > 0 && cluster.failing[service.id];
+  if (failing && (failing.state === "down" || running >= wanted)) return { ...as(failing.state, failing.problem), isFailing: true };
   if (running > 0 && running >= wanted) return as("up", isRestarted ? end.reason : "");
   if (!tasks.length && end && !end.failed) return as("done");
   const isNew = now() - service.created < FIRST_START && !end && missing.every((task) => task.node || now() - task.since < 3);
@@ -55,7 +57,7 @@ export function application(services) {
   const worst = parts.map(({ state }) => state).sort((a, b) => rank(a) - rank(b))[0];
   // While a service with an address still answers, users may get a part of the application, or an error page.
   const entries = serving.filter(({ service }) => service.sites.length || service.entrances.some((entrance) => entrance.scheme));
-  const answers = (entries.length ? entries : serving).some(({ running }) => running > 0);
+  const answers = (entries.length ? entries : serving).some(({ state, running }) => running > 0 && state !== "down");
   return {
     id: stack ? "" : id, stack, name: stack || name, parts, down,
     href: stack ? `#/stack/${encodeURIComponent(stack)}` : `#/service/${id}`,
@@ -71,8 +73,9 @@ export function applications() {
 
 /** Returns what is wrong with the services of an application, as `{ service, tone, text }`. */
 export function troubles({ parts }) {
-  return parts.flatMap(({ service, state, running, wanted, cause }) => {
+  return parts.flatMap(({ service, state, running, wanted, cause, isFailing }) => {
     const say = (tone, text, reason) => ({ service, tone, text: `${shortName(service)} ${text}${reason ? `: ${reason}` : ""}` });
+    if (isFailing) return say(TONES[state], state === "starting" ? "is starting" : "runs, but does not work", cause);
     if (state === "down") return say("bad", "does not run", cause);
     if (state === "job" && cause) return say("wait", "has failed", cause);
     if (/paused/.test(service.update?.state)) return say("wait", `runs ${running} of ${wanted} tasks, and its update is paused`, service.update.message);
@@ -90,7 +93,7 @@ export function headline() {
   const [down, partly, up] = [inState("down"), inState("partly down"), inState("up", "reduced")];
   if (!down.length && partly.length === 1) {
     const names = partly[0].down.map(({ service }) => shortName(service));
-    return `${are(partly, "partly down")}: ${list(names, 2)} ${names.length > 1 ? "do" : "does"} not run`;
+    return `${are(partly, "partly down")}: ${list(names, 2)} ${names.length > 1 ? "do" : "does"} not ${partly[0].down.some(({ isFailing }) => isFailing) ? "work" : "run"}`;
   }
   const bad = [are(down, "down"), are(partly, "partly down")].filter(Boolean).join("; ");
   const good = up.length > 2 ? `${inState("stopped").length ? "" : "All "}${up.length} applications are up` : are(up, "up");

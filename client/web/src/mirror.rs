@@ -35,6 +35,8 @@ const QUEUE: usize = 64;
 /// The intervals, in ticks, for polling the status of the managers and the reasons why tasks wait.
 const MANAGERS_EVERY: u32 = 10;
 const WAITS_EVERY: u32 = 15;
+/// The same for the results of the leader's checks.
+const CHECKS_EVERY: u32 = 20;
 
 /// The pause before everything is read again after an error.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -162,6 +164,8 @@ impl Mirror {
         } else if tick % WAITS_EVERY == 2 {
             let services = self.state().waiting();
             questions.spawn(async move { Answer::Waits(status::waits(&client, services).await) });
+        } else if tick % CHECKS_EVERY == 3 {
+            questions.spawn(async move { Answer::Failing(status::failing(&client).await) });
         }
     }
 
@@ -170,7 +174,9 @@ impl Mirror {
         let request = ListClustersRequest::default();
         let clusters = control.list_clusters(request).await?.into_inner().clusters;
         let managers = status::managers(client).await.unwrap_or_default();
-        *self.state() = State::new(&clusters, &all.nodes, &all.services, &all.tasks, managers);
+        let mut state = State::new(&clusters, &all.nodes, &all.services, &all.tasks, managers);
+        state.set(Answer::Failing(status::failing(client).await));
+        *self.state() = state;
         Ok(())
     }
 

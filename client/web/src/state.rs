@@ -9,7 +9,7 @@ use skep_proto::v1::{
 
 use crate::{
     lately::{self, Lately},
-    status::{Managers, Waits},
+    status::{Failing, Managers, Waits},
     view::{EndView, NodeView, ServiceView, TaskView, unix_now},
 };
 
@@ -39,6 +39,8 @@ struct Contents {
     ends: BTreeMap<String, EndView>,
     managers: Managers,
     waits: BTreeMap<String, Waits>,
+    /// The services whose tasks run, and whose addresses fail.
+    failing: BTreeMap<String, Failing>,
     lately: Lately,
 }
 
@@ -51,6 +53,7 @@ struct Pending {
     ends: BTreeSet<String>,
     managers: bool,
     waits: bool,
+    failing: bool,
     lately: bool,
     problem: bool,
     /// Everything has changed.
@@ -73,6 +76,8 @@ struct Changes<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     waits: Option<&'a BTreeMap<String, Waits>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    failing: Option<&'a BTreeMap<String, Failing>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     lately: Option<&'a Lately>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<&'a str>,
@@ -82,6 +87,7 @@ struct Changes<'a> {
 pub enum Answer {
     Managers(Option<Managers>),
     Waits(BTreeMap<String, Waits>),
+    Failing(Option<BTreeMap<String, Failing>>),
 }
 
 impl Contents {
@@ -300,7 +306,11 @@ impl State {
                 self.copy.waits = waits;
                 self.pending.waits = true;
             }
-            Answer::Managers(_) | Answer::Waits(_) => {}
+            Answer::Failing(Some(failing)) if failing != self.copy.failing => {
+                self.copy.failing = failing;
+                self.pending.failing = true;
+            }
+            Answer::Managers(_) | Answer::Waits(_) | Answer::Failing(_) => {}
         }
     }
 
@@ -318,6 +328,7 @@ impl State {
             ends: pick(&pending.ends, &copy.ends),
             managers: pending.managers.then_some(&copy.managers),
             waits: pending.waits.then_some(&copy.waits),
+            failing: pending.failing.then_some(&copy.failing),
             lately: pending.lately.then_some(&copy.lately),
             problem: pending.problem.then_some(&copy.problem),
         };

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::Serialize;
-use skep_client::Client;
+use skep_client::{
+    Client,
+    reachability::{self, State},
+};
 use skep_proto::skep::{ExplainServiceRequest, Wait, explain_client::ExplainClient};
 use tokio::time::timeout;
 
@@ -119,6 +122,39 @@ pub async fn waits(client: &Client, services: Vec<String>) -> BTreeMap<String, W
         }
     }
     waits
+}
+
+/// The worst address of a service.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Failing {
+    /// `starting`, `reduced` or `down`.
+    state: &'static str,
+    problem: String,
+}
+
+/// Returns the services with an address that fails, by ID. Returns `None` if the leader does not answer.
+pub async fn failing(client: &Client) -> Option<BTreeMap<String, Failing>> {
+    let mut checks = timeout(TIMEOUT, reachability::last(client, Vec::new()))
+        .await
+        .ok()?
+        .ok()?;
+    checks.sort_by_key(|check| (check.state(), !check.is_partial));
+    let entries = checks.iter().filter_map(|check| {
+        let state = match (check.state(), check.is_partial) {
+            (State::Starting, false) => "starting",
+            (State::Down, false) => "down",
+            (State::Down, true) => "reduced",
+            _ => return None,
+        };
+        Some((
+            check.service_id.clone(),
+            Failing {
+                state,
+                problem: short(&reachability::describe(check)),
+            },
+        ))
+    });
+    Some(entries.collect())
 }
 
 fn reason(wait: &Wait) -> Reason {

@@ -101,6 +101,9 @@ pub const ROUTES: Feature = Feature("routes");
 /// The node adds a subnet to a network without an interruption. As a leader, it lets networks [grow](crate::growth).
 pub const GROWTH: Feature = Feature("network-growth");
 
+/// The node inspects the listening sockets of its tasks. As a leader, it [checks](crate::reachability) all addresses.
+pub const CHECKS: Feature = Feature("checks");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -130,6 +133,7 @@ pub const ALL: &[Feature] = &[
     PRIVATE_DOMAINS,
     GROWTH,
     ROUTES,
+    CHECKS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -19,7 +19,7 @@ use self::{
     address::Address,
     domain::Domain,
     schedule::{Concurrency, Missed},
-    scoped::{Allow, Password, Port, Scheme, Scope, Scoped},
+    scoped::{Allow, CheckPath, Password, Port, Scheme, Scope, Scoped},
     socket::Socket,
     times::{Times, Zone},
 };
@@ -151,6 +151,8 @@ settings! {
         "The proxy serves only these clients.";
     DOMAIN_EXCEPT: Vec<Scope> = "skep.domain.except", Service,
         "The proxy sends no request for these paths to the service. A deploy sets it for the paths that another service protects.";
+    CHECK: Scoped<CheckPath> = "skep.check", Service,
+        "The [checks](https.md#checks-of-addresses) of the domains request this path. With `off`, neither domains nor published ports are checked.";
     OWN_NAMES: Vec<String> = "skep.traefik.own-names", Service,
         "The proxy looks up these Traefik middlewares and services only in the service's stack. A deploy sets it.";
     REBALANCE: bool = "skep.rebalance", Service,

@@ -30,6 +30,7 @@ pub mod notify;
 pub mod overlay;
 pub mod placement;
 pub mod preflight;
+pub mod reachability;
 pub mod reason;
 pub mod resource;
 pub mod rights;

@@ -16,6 +16,7 @@ mod names;
 mod nesting;
 mod options;
 mod order;
+mod pages;
 pub mod passwords;
 pub mod proxy;
 mod route;
@@ -35,6 +36,7 @@ pub use self::{
     names::History,
     options::{Options, Rejection},
     order::Table,
+    pages::Page,
     route::{Backend, Barrier, Check, Member, Middleware, Origin, Route, Target},
     rule::Protocol,
 };

@@ -81,5 +81,5 @@ pub use rpc::{AnsweredBy, CallType, Callers, Limited, Rpc};
 pub use seal::SealError;
 pub use sealing::Sealing;
 pub use secret::{DataKey, UnlockKey};
-pub use tls::{ServerName, Tls};
+pub use tls::{ServerName, Tls, config::unverified_http_client};
 pub use token::JoinToken;

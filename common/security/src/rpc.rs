@@ -360,6 +360,9 @@ static RPCS: &[(&str, &[Rpc])] = {
     ("skep.v1.Preflight", &[
         rpc("CheckService",          Managers, LeaderForSocket, Unary,        Other,  Checked),
     ]),
+    ("skep.v1.Reachability", &[
+        rpc("ListChecks",            Managers, LeaderForSocket, Unary,        Other,  Checked),
+    ]),
     ("skep.v1.Adoptions", &[
         rpc("FindProject",           Managers, LeaderForSocket, Unary,        Other,  Checked),
         rpc("RunAdoptionStep",       Managers, LeaderForSocket, Unary,        Change, Refused),

@@ -22,7 +22,7 @@ pub(crate) fn exists<K: Kind>(snapshot: &Snapshot) -> bool {
 }
 
 /// Adds the extension of a kind to a plan, unless it exists. Returns whether it was missing.
-pub(crate) fn register<K: Kind>(snapshot: &Snapshot, plan: &mut Plan) -> bool {
+pub fn register<K: Kind>(snapshot: &Snapshot, plan: &mut Plan) -> bool {
     let is_missing = !exists::<K>(snapshot);
     if is_missing {
         plan.create(new::<K>());

@@ -23,7 +23,7 @@ mod allocator;
 pub mod dirty;
 pub mod driver;
 mod enforcer;
-mod extensions;
+pub mod extensions;
 mod facts;
 pub mod features;
 pub mod forecast;

@@ -29,7 +29,8 @@ use skep_proto_internal::{
     adoption::adoptions_server::AdoptionsServer,
     image_cache::image_caches_server::ImageCachesServer,
     inventory::volume_copies_server::VolumeCopiesServer,
-    preflight::preflight_server::PreflightServer, reply::NodeCallsServer,
+    preflight::preflight_server::PreflightServer,
+    reachability::reachability_server::ReachabilityServer, reply::NodeCallsServer,
     variables::variables_server::VariablesServer,
 };
 use skep_raft::{Raft, RaftService, Status as RaftStatus};
@@ -283,6 +284,7 @@ pub(super) fn node_services(broker: &CommandBroker) -> Routes {
         .add_service(DeploysServer::new(broker.clone()))
         .add_service(ImageCachesServer::new(broker.clone()))
         .add_service(PreflightServer::new(broker.clone()))
+        .add_service(ReachabilityServer::new(broker.clone()))
         .add_service(AdoptionsServer::new(broker.clone()))
         .add_service(UsageServer::new(broker.clone()))
         .add_service(UsageHistoryServer::new(broker.clone()))

@@ -198,6 +198,7 @@ impl Guard {
             "ListClusters" => unary!(list_clusters),
             "GetRaftStatus" => unary!(get_raft_status),
             "ReadUsage" => unary!(read_usage),
+            "ListChecks" => unary!(list_checks),
             "ReadAudit" => unary!(read_audit),
             "PlanImage" => unary!(plan_image),
             "CreateImage" => unary!(create_image),

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_model::{https::ECHO_PORT, routes::proxy::HTTP};
+use skep_model::{
+    https::ECHO_PORT,
+    reachability::{UNUSED_HOST, USER_AGENT},
+    routes::proxy::{HTTP, HTTPS},
+};
 
 use crate::{
     routers::{RETRY, SINGLE},
@@ -16,12 +20,26 @@ pub(crate) const CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// Higher than the priority of the redirect to HTTPS.
 const CHALLENGE_PRIORITY: u32 = 2_000_000;
 
+/// Above the priority of each route in the table.
+const FIRST: i64 = i64::MAX / 4 * 3;
+
 /// Returns the file, in JSON, which is also YAML. `whole` has the routes of the services.
 pub(crate) fn configuration(world: &World, mut whole: Value) -> String {
     let http = &mut whole["http"];
     // The health check needs this route. So a replica gets no client before it has read the file.
     http["routers"]["skep-ping"] =
         json!({ "entryPoints": ["ping"], "rule": "Path(`/ping`)", "service": "ping@internal" });
+    // These two tell the leader's checks that the proxy answers, and that it has no route for a page.
+    for (name, rule, priority) in [
+        ("skep-check", format!("Host(`{UNUSED_HOST}`)"), FIRST),
+        (
+            "skep-no-route",
+            format!("Header(`User-Agent`, `{USER_AGENT}`)"),
+            -FIRST,
+        ),
+    ] {
+        http["routers"][name] = json!({ "entryPoints": [HTTPS], "rule": rule, "priority": priority, "service": "noop@internal" });
+    }
     if let Some(account) = world
         .account
         .as_ref()

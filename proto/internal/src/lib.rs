@@ -39,6 +39,12 @@ pub mod preflight {
     tonic::include_proto!("preflight/skep.v1");
 }
 
+/// The service `Reachability`.
+#[allow(missing_docs, clippy::all)]
+pub mod reachability {
+    tonic::include_proto!("reachability/skep.v1");
+}
+
 /// The stored variables of stacks, and the service `Variables`.
 #[allow(missing_docs, clippy::all)]
 pub mod variables {

@@ -99,7 +99,7 @@ fn choose(spec: &mut ServiceSpec, chosen: Chosen, lends_network: bool) -> bool {
     starts_first
 }
 
-fn has_health_check(spec: &ServiceSpec) -> bool {
+pub(crate) fn has_health_check(spec: &ServiceSpec) -> bool {
     let check =
         container(spec.task()).and_then(|container| container.healthcheck.as_ref()?.test.first());
     check.map_or_else(

@@ -11,6 +11,7 @@ use super::{
 const MAX_SCOPES: usize = 200;
 const MAX_SUBNETS: usize = 200;
 const MAX_SECRET_NAME: usize = 64;
+const MAX_CHECK_PATH: usize = 300;
 
 /// The requests to which a value applies. The default stands for all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +90,11 @@ impl<T> Scoped<T> {
     pub fn at(&self, wanted: &Scope) -> Option<&T> {
         let covering = self.0.iter().filter(|(scope, _)| scope.covers(wanted));
         Some(covering.max_by_key(|(scope, _)| scope.specificity())?.1)
+    }
+
+    /// Gives a scope a value.
+    pub fn set(&mut self, scope: Scope, value: T) {
+        self.0.insert(scope, value);
     }
 
     /// Returns each scope with its value.
@@ -236,6 +242,31 @@ impl FromStr for Allow {
     }
 }
 
+/// The path that the checks of an address request, with its query. `None` if there are no checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckPath(pub Option<String>);
+
+impl CheckPath {
+    /// Whether a text can stand unchanged in the first line of an HTTP request.
+    pub fn is_valid(text: &str) -> bool {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~?=&%:@+,".contains(&byte);
+        text.starts_with('/') && text.len() <= MAX_CHECK_PATH && text.bytes().all(is_plain)
+    }
+}
+
+impl FromStr for CheckPath {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            // YAML 1.1 turns an unquoted `off` into `false`.
+            "off" | "false" | "none" => Ok(Self(None)),
+            _ if Self::is_valid(text) => Ok(Self(Some(text.to_owned()))),
+            _ => Err("it is neither a path such as /healthz nor off".to_owned()),
+        }
+    }
+}
+
 macro_rules! scoped {
     ($($type:ty = $form:literal;)*) => {
         $(impl Value for Scoped<$type> {
@@ -253,6 +284,7 @@ scoped! {
     Scheme = "http or grpc";
     Password = "the name of a secret, or none";
     Allow = "IP addresses and ranges, or all";
+    CheckPath = "a path, or off";
 }
 
 #[cfg(test)]

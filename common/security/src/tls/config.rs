@@ -106,13 +106,21 @@ pub(crate) fn https_client(
 /// Builds the configuration of a client that accepts any server. Use it only to download a root
 /// certificate whose digest is known.
 pub(crate) fn unverified_client() -> Result<Arc<ClientConfig>, Error> {
+    unverified_http_client().map(finish_client)
+}
+
+/// Builds the configuration of an HTTP/1.1 client that accepts any server. It must send no secret.
+///
+/// # Errors
+/// Fails if the provider lacks the versions of TLS.
+pub fn unverified_http_client() -> Result<ClientConfig, Error> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)
         .map_err(|error| Error::unusable(WHAT, error))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyServer(provider())))
         .with_no_client_auth();
-    Ok(finish_client(config))
+    Ok(config)
 }
 
 fn finish_client(mut config: ClientConfig) -> Arc<ClientConfig> {

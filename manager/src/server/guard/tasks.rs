@@ -9,6 +9,9 @@ use skep_proto::{
     },
     v1::{GetTaskRequest, ListServicesRequest, ServiceSpec},
 };
+use skep_proto_internal::reachability::{
+    ListChecksRequest, ListChecksResponse, reachability_client::ReachabilityClient,
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Guard, denied, objects::not_found, sight::Owned as _};
@@ -24,12 +27,7 @@ impl Guard {
         if self.sees_all() {
             return Ok(client.read_usage(request).await?.into_inner());
         }
-        let own = Guard::list_services(self, ListServicesRequest::default()).await?;
-        let own = own.services.into_iter().map(|it| it.id);
-        let wanted = &request.service_ids;
-        request.service_ids = own
-            .filter(|id| wanted.is_empty() || wanted.contains(id))
-            .collect();
+        request.service_ids = self.visible(&request.service_ids).await?;
         // An empty list would mean all services.
         if request.service_ids.is_empty() {
             return Ok(ReadUsageResponse::default());
@@ -39,6 +37,34 @@ impl Guard {
             (node.machine, node.used_space, node.total_space) = (None, 0, 0);
         }
         Ok(response)
+    }
+
+    /// Returns the IDs of those wanted services that the caller sees. An empty list asks for all.
+    async fn visible(&self, wanted: &[String]) -> Result<Vec<String>, Status> {
+        let own = Guard::list_services(self, ListServicesRequest::default()).await?;
+        let own = own.services.into_iter().map(|service| service.id);
+        Ok(own
+            .filter(|id| wanted.is_empty() || wanted.contains(id))
+            .collect())
+    }
+
+    /// A viewer gets the last results, and cannot make the leader send requests.
+    pub(super) async fn list_checks(
+        &self,
+        mut request: ListChecksRequest,
+    ) -> Result<ListChecksResponse, Status> {
+        if request.is_fresh {
+            self.require_any(Level::Deployer)?;
+        }
+        if !self.sees_all() {
+            request.service_ids = self.visible(&request.service_ids).await?;
+            if request.service_ids.is_empty() {
+                return Ok(ListChecksResponse::default());
+            }
+        }
+        let mut client =
+            ReachabilityClient::new(self.inner.clone()).max_decoding_message_size(usize::MAX);
+        Ok(client.list_checks(request).await?.into_inner())
     }
 
     pub(super) async fn check_usage_history(

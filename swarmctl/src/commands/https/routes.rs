@@ -1,9 +1,10 @@
 //! The routes in `swarmctl https status`. This module does no I/O.
 
 use serde::Serialize;
+use skep_client::reachability::AddressCheck;
 use skep_model::{
     https::Domain,
-    routes::{Fault, Middleware, Origin, Route, Table as Routes, Target},
+    routes::{Fault, Middleware, Origin, Page, Route, Table as Routes, Target},
 };
 
 use crate::output::Table;
@@ -22,7 +23,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    fn of(route: &Route<'_>) -> Self {
+    fn of(route: &Route<'_>, failure: Option<&AddressCheck>) -> Self {
         let name = match (&route.origin, &route.scope) {
             (Origin::Router(name), _) if route.written_rule.is_empty() => format!("router {name}"),
             (Origin::Router(_), None) => route.written_rule.clone(),
@@ -38,12 +39,21 @@ impl Row {
             target: target(route),
             protection,
             status: match route.fault {
+                None if failure.is_some() => "failing",
                 None => "served",
                 Some(_) if route.is_protected() => "closed",
                 Some(_) => "not served",
             },
-            problem: route.fault.as_ref().map(Fault::to_string),
-            remedy: route.fault.as_ref().map(Fault::remedy),
+            problem: route
+                .fault
+                .as_ref()
+                .map(Fault::to_string)
+                .or(failure.map(|check| check.problem.clone())),
+            remedy: route
+                .fault
+                .as_ref()
+                .map(Fault::remedy)
+                .or(failure.map(|check| check.remedy.clone())),
         }
     }
 }
@@ -67,7 +77,11 @@ fn target(route: &Route<'_>) -> String {
 }
 
 /// Returns the routes of one domain, or all of them. Among those of a domain, the first match gets a request.
-pub(super) fn rows(routes: &Routes<'_>, domain: Option<&Domain>) -> Vec<Row> {
+pub(super) fn rows(
+    routes: &Routes<'_>,
+    failing: &[AddressCheck],
+    domain: Option<&Domain>,
+) -> Vec<Row> {
     let listed = routes
         .listed()
         .filter(|route| domain.is_none_or(|domain| route.hosts.contains(domain)));
@@ -81,7 +95,22 @@ pub(super) fn rows(routes: &Routes<'_>, domain: Option<&Domain>) -> Vec<Row> {
         )
     });
     listed.sort_by_key(|route| route.hosts.first().filter(|_| domain.is_none()));
-    listed.into_iter().map(Row::of).collect()
+    let pages = if failing.is_empty() {
+        Vec::new()
+    } else {
+        routes.pages()
+    };
+    let failure = |route: &Route<'_>| {
+        let own = pages.iter().filter(|page| {
+            std::ptr::eq(page.route.service, route.service) && page.route.origin == route.origin
+        });
+        own.map(Page::url)
+            .find_map(|url| failing.iter().find(|check| check.address == url))
+    };
+    listed
+        .into_iter()
+        .map(|route| Row::of(route, failure(route)))
+        .collect()
 }
 
 pub(super) fn table(rows: Vec<Row>) -> Table {

@@ -1,6 +1,6 @@
 //! `swarmctl https status`, and the addresses that a deploy prints.
 
-use std::time::Duration;
+use std::{num::NonZeroU16, time::Duration};
 
 use serde_json::json;
 use skep_client::{
@@ -10,6 +10,7 @@ use skep_client::{
         secrets::{Content, EXPIRES},
         sites,
     },
+    reachability::{self, AddressCheck, State},
 };
 use skep_model::{
     https::{self, is_proxy},
@@ -47,7 +48,7 @@ fn next_attempt(site: &Site) -> Option<String> {
         .and_then(moment)
 }
 
-fn warning(site: &Site) -> Option<String> {
+pub(super) fn warning(site: &Site) -> Option<String> {
     let trouble = site.trouble(now())?;
     let next = next_attempt(site).map(|time| format!(". The next attempt is at {time}"));
     Some(format!(
@@ -64,6 +65,8 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     let services = all_services(client, None).await?;
     let sites = sites(client, &services).await?;
     let all_routes = Routes::of_services(services.iter(), &());
+    let mut failing = reachability::last(client, Vec::new()).await?;
+    failing.retain(|check| !check.is_port && check.state() != State::Up);
     let mut table = Table::new(["DOMAIN", "SERVICE", "CERTIFICATE", "EXPIRES", "STATUS"]);
     for site in &sites {
         let Site {
@@ -92,7 +95,7 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
                 "problem": trouble.as_ref().map(|trouble| &trouble.problem),
                 "remedy": trouble.as_ref().map(|trouble| &trouble.remedy),
                 "attempts": record.attempts, "nextAttempt": next_attempt(site),
-                "routes": routes::rows(&all_routes, Some(domain)),
+                "routes": routes::rows(&all_routes, &failing, Some(domain)),
             });
             writeln!(session.io.out, "{line}")?;
         }
@@ -112,12 +115,13 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     }
     session.print_table(&table)?;
     session.print_line("")?;
-    session.print_table(&routes::table(routes::rows(&all_routes, None)))?;
+    session.print_table(&routes::table(routes::rows(&all_routes, &failing, None)))?;
     session.io.out.flush()?;
     let faults = all_routes.faults();
     let faults =
         faults.map(|(route, fault)| format!("{}; {}", route.problem(fault), fault.remedy()));
     session.print_warnings(&Vec::from_iter(faults))?;
+    session.print_warnings(&Vec::from_iter(failing.iter().map(reachability::advice)))?;
     session.print_warnings(&Vec::from_iter(sites.iter().filter_map(warning)))?;
     // The users of stacks see neither the proxy nor these secrets.
     let proxy = services
@@ -160,15 +164,44 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     super::certificates::print_issuers(session, client).await
 }
 
+/// Returns the lines about an address of a service. Scripts take the URL from the end of the first one.
+fn place(name: &str, url: &str, port: Option<NonZeroU16>, checks: &[AddressCheck]) -> Vec<String> {
+    let check = checks
+        .iter()
+        .find(|check| check.service == name && check.address == url);
+    let result = check.map(|check| match (check.state(), check.status) {
+        (State::Up, 0) => "it accepts requests".to_owned(),
+        (State::Up, status) => format!("it answers {status}"),
+        _ => "it does not work yet".to_owned(),
+    });
+    let details = Vec::from_iter(
+        port.map(|port| format!("on port {port} of the container"))
+            .into_iter()
+            .chain(result),
+    );
+    let details = (!details.is_empty()).then(|| format!("  {}", details.join("; ")));
+    [format!("{name} is at {url}")]
+        .into_iter()
+        .chain(details)
+        .collect()
+}
+
 /// Returns a sentence for each address of a domain.
-fn places(site: &Site, services: &[Service]) -> Vec<String> {
+fn places(site: &Site, services: &[Service], checks: &[AddressCheck]) -> Vec<String> {
     let mut lines = Vec::new();
     for spec in services.iter().map(Service::spec) {
         let (name, addresses) = (&spec.annotations().name, https::addresses(spec));
         let own = addresses
             .iter()
             .filter(|address| address.domain == site.domain);
-        lines.extend(own.map(|address| format!("{name} is at https://{address}")));
+        lines.extend(own.flat_map(|address| {
+            place(
+                name,
+                &format!("https://{address}"),
+                https::port(spec, &address.into()),
+                checks,
+            )
+        }));
         let redirects = DOMAIN_REDIRECT
             .get(&spec.annotations().labels)
             .unwrap_or_default();
@@ -180,7 +213,12 @@ fn places(site: &Site, services: &[Service]) -> Vec<String> {
         );
     }
     if lines.is_empty() {
-        lines.push(format!("{} is at https://{}", site.service, site.domain));
+        lines.extend(place(
+            &site.service,
+            &format!("https://{}", site.domain),
+            None,
+            checks,
+        ));
     }
     lines
 }
@@ -199,14 +237,26 @@ pub(crate) async fn announce(
         sleep(LOOK).await;
         found = sites(client, &services).await?;
     }
+    let checks = match waits {
+        true => {
+            reachability::last(
+                client,
+                services.iter().map(|service| service.id.clone()).collect(),
+            )
+            .await?
+        }
+        false => Vec::new(),
+    };
     for site in &found {
         let note = if is_ordering(site) {
             "; its certificate is being ordered"
         } else {
             ""
         };
-        for line in places(site, &services) {
-            session.print_line(&format!("{line}{note}"))?;
+        let mut lines = places(site, &services, &checks);
+        lines[0] += note;
+        for line in lines {
+            session.print_line(&line)?;
         }
         session.print_warnings(&Vec::from_iter(warning(site)))?;
     }

@@ -19,6 +19,7 @@ use skep_proto_internal::{
     adoption::FindProjectRequest,
     inventory::{CopyVolumesRequest, GetInventoryRequest, RemovePointRequest},
     preflight::CheckServiceRequest,
+    reachability::ListChecksRequest,
     variables::{ChangeVariablesRequest, ListVariablesRequest},
 };
 use skep_security::Rpc;
@@ -207,6 +208,7 @@ fn rows(cluster: &Cluster, of: &Stack) -> Vec<(&'static str, Level, Scope, Vec<u
         ListStandbys        Viewer   Any    ListStandbysRequest {}
         GetInventory        Viewer   Any    GetInventoryRequest {}
         ReadUsage           Viewer   Any    ReadUsageRequest {}
+        ListChecks          Viewer   Any    ListChecksRequest {}
         ReadUsageHistory    Viewer   Object ReadUsageHistoryRequest { service_ids: [id.to_owned()] }
         SubscribeLogs       Viewer   Object SubscribeLogsRequest { selector: LogSelector { service_ids: vec![id.to_owned()], ..Default::default() } }
         ReadKeptLogs        Viewer   Object LogQuery { stack: stack }
