@@ -52,6 +52,7 @@ impl<'a> Table<'a> {
         let proxies = Proxies::of(specs);
         let mut routes = addresses::routes(specs, history);
         routes.extend(traefik::routes(specs, &proxies, history));
+        nesting::inherit(&mut routes);
         order::arrange(routes, &proxies)
     }
 

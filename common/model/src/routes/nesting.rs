@@ -2,9 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{fault::Fault, order::Table, route::Route, rule::Matcher, settings::Guards};
+use super::{
+    fault::Fault,
+    order::Table,
+    route::{Backend, Route, Target},
+    rule::Matcher,
+    settings::Guards,
+};
 use crate::{
-    labels::{DOMAIN_ALLOW, DOMAIN_PASSWORD, scoped::Scope},
+    labels::{
+        DOMAIN_ALLOW, DOMAIN_PASSWORD,
+        scoped::{Allow, Password, Scope},
+    },
     team::middlewares::stack,
 };
 
@@ -14,9 +23,10 @@ struct Part<'t> {
     scope: Scope,
     guards: &'t Guards,
     route: &'t Route<'t>,
+    position: usize,
 }
 
-fn parts<'t>(route: &'t Route<'t>) -> Option<Vec<Part<'t>>> {
+fn parts<'t>(position: usize, route: &'t Route<'t>) -> Option<Vec<Part<'t>>> {
     // A deploy may still have to find the port in the image.
     let is_served = matches!(route.fault, None | Some(Fault::NoPort));
     let backend = route
@@ -51,6 +61,7 @@ fn parts<'t>(route: &'t Route<'t>) -> Option<Vec<Part<'t>>> {
                 scope,
                 guards,
                 route,
+                position,
             })
             .collect(),
     )
@@ -73,57 +84,155 @@ impl Part<'_> {
     }
 }
 
+/// Calls `visit` with an outer and an inner part, for each pair of a stack's services that have such parts.
+fn for_each_nested<'t>(
+    routes: &'t [Route<'t>],
+    name: &str,
+    mut visit: impl FnMut(&Part<'t>, &Part<'t>),
+) {
+    let mut by_domain = BTreeMap::<_, Vec<_>>::new();
+    let own = routes
+        .iter()
+        .enumerate()
+        .filter(|(_, route)| stack(route.service) == Some(name));
+    for part in own
+        .filter_map(|(position, route)| parts(position, route))
+        .flatten()
+    {
+        by_domain
+            .entry(part.scope.domain.clone())
+            .or_default()
+            .push(part);
+    }
+    for parts in by_domain.values() {
+        for outer in parts {
+            let inside = parts
+                .iter()
+                .filter(|inner| inner.service != outer.service && outer.scope.covers(&inner.scope));
+            inside.for_each(|inner| visit(outer, inner));
+        }
+    }
+}
+
+/// Some requests that a second service would take out of the protection of their domain.
+struct Gap {
+    /// The position of the second service's route.
+    position: usize,
+    scope: Scope,
+    password: Option<Password>,
+    allow: Option<Allow>,
+    /// The service that protects the domain, and the length of its path.
+    outer: String,
+    depth: usize,
+}
+
+fn find_gaps(routes: &[Route<'_>], stack: &str) -> Vec<Gap> {
+    let mut gaps = Vec::new();
+    for_each_nested(routes, stack, |outer, inner| {
+        if inner.route.is_protected() && inner.guards.is_open(&inner.scope) {
+            // It has a middleware of its own.
+            return;
+        }
+        let (theirs, own) = (outer.guards, inner.guards);
+        gaps.extend(inner.divided_by(theirs).into_iter().map(|scope| {
+            Gap {
+                position: inner.position,
+                password: theirs
+                    .password
+                    .at(&scope)
+                    .filter(|_| own.password.at(&scope).is_none())
+                    .cloned(),
+                allow: theirs
+                    .allow
+                    .at(&scope)
+                    .filter(|_| own.allow.at(&scope).is_none())
+                    .cloned(),
+                outer: outer.service.to_owned(),
+                depth: outer.scope.path.as_str().len(),
+                scope,
+            }
+        }));
+    });
+    gaps
+}
+
+/// Gives each path of a second service the password and the allow-list of its domain, unless it has its own.
+pub(super) fn inherit(routes: &mut [Route<'_>]) {
+    let is_guarded = |route: &&Route<'_>| {
+        let guards = route
+            .backend()
+            .and_then(|backend| backend.guards.as_ref().ok());
+        guards.is_some_and(|guards| guards.scopes().next().is_some())
+    };
+    let stacks = BTreeSet::from_iter(
+        routes
+            .iter()
+            .filter(is_guarded)
+            .filter_map(|route| stack(route.service)),
+    );
+    let mut gaps = Vec::from_iter(stacks.iter().flat_map(|name| find_gaps(routes, name)));
+    // The nearest of several outer services comes last, and decides.
+    gaps.sort_by_key(|gap| gap.depth);
+    for Gap {
+        position,
+        scope,
+        password,
+        allow,
+        outer,
+        ..
+    } in gaps
+    {
+        let route = &mut routes[position];
+        let Target::Backend(Backend {
+            guards: Ok(guards),
+            members,
+            ..
+        }) = &mut route.target
+        else {
+            continue;
+        };
+        let inner = &members[0].spec.annotations().name;
+        for (label, is_restricted, open) in [
+            (
+                DOMAIN_PASSWORD.name,
+                password.as_ref().is_some_and(|found| found.0.is_some()),
+                "none",
+            ),
+            (
+                DOMAIN_ALLOW.name,
+                allow.as_ref().is_some_and(|found| found.0.is_some()),
+                "all",
+            ),
+        ] {
+            route.gaps.extend(is_restricted.then(|| format!(
+                "{inner} serves {scope} without the label {label} of {outer}; give it that label too, or {label}={open}"
+            )));
+        }
+        password
+            .into_iter()
+            .for_each(|password| guards.password.set(scope.clone(), password));
+        allow
+            .into_iter()
+            .for_each(|allow| guards.allow.set(scope.clone(), allow));
+    }
+}
+
 impl Table<'_> {
-    /// Calls `visit` with an outer and an inner part, for each pair of a stack's services that have such parts.
-    fn for_each_nested(&self, name: &str, mut visit: impl FnMut(&Part<'_>, &Part<'_>)) {
-        let mut by_domain = BTreeMap::<_, Vec<_>>::new();
+    /// Returns an error for each path of a stack that has only inherited its protection. It would be open while the
+    /// service of its domain is absent.
+    pub fn gaps(&self, name: &str) -> BTreeSet<String> {
         let own = self
             .routes
             .iter()
             .filter(|route| stack(route.service) == Some(name));
-        for part in own.filter_map(parts).flatten() {
-            by_domain
-                .entry(part.scope.domain.clone())
-                .or_default()
-                .push(part);
-        }
-        for parts in by_domain.values() {
-            for outer in parts {
-                let inside = parts.iter().filter(|inner| {
-                    inner.service != outer.service && outer.scope.covers(&inner.scope)
-                });
-                inside.for_each(|inner| visit(outer, inner));
-            }
-        }
-    }
-
-    /// Returns an error for each path of a stack that another service takes out of a password or an allow-list.
-    pub fn gaps(&self, stack: &str) -> BTreeSet<String> {
-        let mut errors = BTreeSet::new();
-        self.for_each_nested(stack, |outer, inner| {
-            let has_own_middleware = inner.route.is_protected() && inner.guards.is_open(&inner.scope);
-            for scope in inner.divided_by(outer.guards).iter().filter(|_| !has_own_middleware) {
-                let (theirs, own) = (outer.guards, inner.guards);
-                let has_password = theirs.password.at(scope).is_some_and(|found| found.0.is_some());
-                let has_list = theirs.allow.at(scope).is_some_and(|found| found.0.is_some());
-                for (label, is_lost, open) in [
-                    (DOMAIN_PASSWORD.name, has_password && own.password.at(scope).is_none(), "none"),
-                    (DOMAIN_ALLOW.name, has_list && own.allow.at(scope).is_none(), "all"),
-                ] {
-                    errors.extend(is_lost.then(|| format!(
-                        "{} serves {scope} without the label {label} of {}; give it that label too, or {label}={open}",
-                        inner.service, outer.service
-                    )));
-                }
-            }
-        });
-        errors
+        let served = own.filter(|route| matches!(route.fault, None | Some(Fault::NoPort)));
+        served.flat_map(|route| route.gaps.clone()).collect()
     }
 
     /// Returns the protected paths of other services that each service of a stack would get while those are absent.
     pub fn protected_by_others(&self, stack: &str) -> BTreeMap<String, BTreeSet<Scope>> {
         let mut found = BTreeMap::<_, BTreeSet<_>>::new();
-        self.for_each_nested(stack, |outer, inner| {
+        for_each_nested(&self.routes, stack, |outer, inner| {
             let scopes = inner.divided_by(inner.guards).into_iter();
             let is_inside = inner.route.address().is_some() && inner.scope != outer.scope;
             for scope in scopes.filter(|scope| is_inside && !inner.guards.is_open(scope)) {

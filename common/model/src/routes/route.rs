@@ -198,6 +198,8 @@ pub struct Route<'a> {
     /// The rule of a Traefik router, on one line.
     pub written_rule: String,
     pub(super) rule: Option<Rule>,
+    /// A sentence for each label of protection that it has inherited from its domain.
+    pub(super) gaps: Vec<String>,
 }
 
 impl<'a> Route<'a> {
@@ -217,6 +219,7 @@ impl<'a> Route<'a> {
             fault: None,
             written_rule: String::new(),
             rule: None,
+            gaps: Vec::new(),
         }
     }
 

@@ -258,6 +258,79 @@ fn a_second_service_takes_no_path_out_of_a_password_unnoticed() {
 }
 
 #[test]
+fn a_second_service_inherits_the_protection_of_its_path() {
+    let web = "skep.domain=a.example, b.example|skep.domain.password=staff for a.example; none for a.example/api/open";
+    let router = format!(".routers.r.rule={ADMIN}");
+    expect(
+        &[
+            ("shop_web", web),
+            ("shop_api", "skep.domain=a.example/api, b.example/api"),
+            ("shop_admin", &router),
+            (
+                "shop_blog",
+                "skep.domain=a.example/blog|skep.domain.password=none",
+            ),
+        ],
+        &[
+            ("a/api/x", "shop_api:80 staff"),
+            ("a/api/open", "shop_api:80"),
+            ("b/api", "shop_api:80"),
+            ("a/admin", "shop_admin:80 staff"),
+            ("a/blog", "shop_blog:80"),
+        ],
+    );
+}
+
+#[test]
+fn each_address_has_one_check_that_stays_in_the_cluster() {
+    let (admin, outside) = (
+        format!(".routers.r.rule={ADMIN}"),
+        ".services.s.loadbalancer.server.url=http://x",
+    );
+    for (labels, expected) in [
+        (
+            "skep.domain=a.example, a.example/api",
+            "a.example /, a.example/api /api",
+        ),
+        (
+            "skep.domain=a.example|skep.domain.redirect=b.example|skep.domain.password=a",
+            "a.example / protected, b.example /",
+        ),
+        (
+            "skep.domain=a.example|skep.domain.password=a for /admin",
+            "a.example /",
+        ),
+        (
+            "skep.domain=a.example, a.example/api|skep.check=/up?a=b",
+            "a.example /up?a=b, a.example/api /up?a=b unrouted",
+        ),
+        (
+            "skep.domain=a.example, b.example|skep.check=off for a.example",
+            "b.example /",
+        ),
+        (&admin, "a.example/admin /admin"),
+        (
+            &format!("{admin} && Method(`POST`)"),
+            "a.example/admin /admin unrouted",
+        ),
+        (
+            &format!(".routers.r.rule={HOST} && ClientIP(`::1`)|skep.domain=a.example"),
+            "a.example / unrouted",
+        ),
+        (&format!("{admin}|{outside}"), ""),
+    ] {
+        let specs = with_proxy(&[("shop_web", labels)]);
+        let table = table(&specs);
+        let texts = table.pages().into_iter().map(|page| {
+            let protected = if page.is_protected { " protected" } else { "" };
+            let unrouted = if page.is_routed { "" } else { " unrouted" };
+            format!("{} {}{protected}{unrouted}", page.address, page.path)
+        });
+        assert_eq!(Vec::from_iter(texts).join(", "), expected, "{labels}");
+    }
+}
+
+#[test]
 fn a_router_takes_no_path_out_of_a_password_unnoticed() {
     let (domain, router) = ("skep.domain=a.example", &*format!(".routers.r.rule={HOST}"));
     let (path, path_router) = (
