@@ -111,7 +111,10 @@ impl Site {
             ),
             Cause::Proxy => (
                 "the proxy does not answer the ACME challenge",
-                again("see `swarmctl service ps skep-https`, and free port 80 of the managers"),
+                format!(
+                    "if your own proxy has port 80, run `swarmctl https switch`; otherwise {}",
+                    again("see `swarmctl service ps skep-https`")
+                ),
             ),
             Cause::NoAuthority => (
                 "the leader cannot reach the CA",

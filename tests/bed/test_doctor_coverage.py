@@ -21,6 +21,7 @@ EXCEPTIONS = {
     "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
     "would send no notifications to": "test_upgrades.py has it, with earlier releases",
     "no manager runs the proxy for HTTPS": "test_domains.py has it, with Traefik",
+    "the proxy for HTTPS does not publish port 443 yet": "test_switch.py has it",
     "uses another stack's middleware": "test_protection.py has it, with Traefik",
     "runs another stack's image": "test_protection.py has it",
     "the container": "test_data.py has it, with a Docker engine",

@@ -70,6 +70,12 @@ pub fn is_proxy(object: &Annotations) -> bool {
     object.name == PROXY && !object.labels.contains_key(STACK)
 }
 
+/// Whether a port of the proxy's containers is published. It is not while the user's own proxy has that port.
+pub fn publishes(proxy: &ServiceSpec, target_port: u32) -> bool {
+    let mut ports = proxy.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    ports.any(|port| port.target_port == target_port && port.protocol() == Protocol::Tcp)
+}
+
 /// Returns the addresses in the label of a service.
 pub fn addresses(spec: &ServiceSpec) -> Vec<Address> {
     DOMAIN.get(&spec.annotations().labels).unwrap_or_default()

@@ -135,6 +135,10 @@ pub(crate) fn steps(world: &World) -> Vec<Step> {
                 record.attempts = 0;
             }
         }
+        if is_due && has_server && world.lacks_port_80 {
+            record.set_cause(Cause::Proxy);
+            "it does not have port 80 yet".clone_into(&mut record.detail);
+        }
         unchecked.extend(
             next_check
                 .filter(|time| *time <= world.now)

@@ -18,7 +18,8 @@ use skep_proto::{
     Timestamp,
     skep::{DomainRecord, HttpsSettings},
     v1::{
-        Cluster, Network, Node, NodeRole, Resource, Secret, Service, TaskState, node_status::State,
+        Cluster, Endpoint, Network, Node, NodeRole, Resource, Secret, Service, TaskState,
+        node_status::State,
     },
 };
 use skep_store::{By, Snapshot, Task};
@@ -93,8 +94,10 @@ pub(crate) struct World {
     pub balancers: Vec<Ipv4Addr>,
     /// The addresses of all nodes on their hosts.
     pub addresses: Vec<IpAddr>,
-    /// The number of running tasks of the proxy.
+    /// The number of running tasks of the proxy that get the requests for port 80.
     pub replicas: usize,
+    /// Whether the proxy waits for `https switch` to get that port.
+    pub lacks_port_80: bool,
     /// Whether it is a restored cluster that has not been resumed. It may be a drill beside the real one.
     pub is_restored: bool,
 }
@@ -181,6 +184,15 @@ impl Reader {
                 .is_some_and(|network| network.id == *network_id)
         });
         let proxy = snapshot.find::<Service>(By::name(PROXY));
+        let lacks_port_80 = snapshot
+            .find::<Service>(By::name(PROXY))
+            .any(|proxy| !https::publishes(proxy.spec(), 80));
+        let has_port_80 = |endpoint: Option<&Endpoint>| {
+            endpoint
+                .iter()
+                .flat_map(|endpoint| &endpoint.ports)
+                .any(|port| port.target_port == 80)
+        };
         let tasks = proxy.flat_map(|proxy| snapshot.find::<Task>(By::service(&proxy.id)));
         Some(World {
             now: Timestamp::from(SystemTime::now()).seconds,
@@ -214,8 +226,10 @@ impl Reader {
                 .filter(|task| {
                     task.status().state() == TaskState::Running
                         && task.desired_state() == TaskState::Running
+                        && has_port_80(task.endpoint.as_deref())
                 })
                 .count(),
+            lacks_port_80,
             is_restored: snapshot
                 .all::<Cluster>()
                 .any(|cluster| cluster.spec().annotations().labels.contains_key(RESTORED)),

@@ -6,6 +6,7 @@ mod private;
 mod proxy;
 mod routes;
 pub(super) mod status;
+mod switch;
 mod trusted;
 
 use clap::Subcommand;
@@ -25,6 +26,7 @@ use crate::Error;
 #[derive(Debug, Subcommand)]
 pub(crate) enum HttpsCommand {
     Enable(enable::Enable),
+    Switch(switch::Switch),
     /// Show each domain with its certificate, and each route with its protection
     Status,
     /// Order the missing certificates now, without the pause after a failure
@@ -45,6 +47,7 @@ impl HttpsCommand {
         }
         match self {
             Self::Enable(command) => Box::pin(command.run(session, &client)).await,
+            Self::Switch(command) => Box::pin(command.run(session, &client)).await,
             Self::Status => status::run(session, &client).await,
             Self::Retry => {
                 require_proxy(&client).await?;

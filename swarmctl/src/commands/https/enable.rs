@@ -16,7 +16,7 @@ use skep_proto::{
     v1::{
         CreateNetworkRequest, CreateServiceRequest, ListNodesRequest, NetworkAttachmentConfig,
         Node, NodeRole, RemoveNetworkRequest, RemoveServiceRequest, Service, ServiceSpec,
-        UpdateServiceRequest, node_spec::Availability, port_config::Protocol,
+        UpdateServiceRequest, node_spec::Availability,
     },
     warnings,
 };
@@ -28,6 +28,7 @@ use super::{
     certificates::read_pem,
     private::{PrivateFlags, advice},
     proxy,
+    switch::publishes,
     trusted::{self, Trusted},
 };
 use crate::{
@@ -44,7 +45,7 @@ const REMOVAL: Duration = Duration::from_secs(600);
 /// Run Traefik on each manager, for the services with the label skep.domain
 ///
 /// It publishes the ports 80 and 443 on all nodes. The leader orders certificates, and for that accepts the terms of the
-/// CA on your behalf. A repeated command changes only the settings that it names.
+/// CA on your behalf. If a service publishes one of the ports, it keeps that until `https switch`. A repeated command changes only the settings that it names.
 #[derive(Debug, Args)]
 pub(crate) struct Enable {
     /// Your email address for the certificate authority
@@ -112,7 +113,7 @@ fn contact_warning(settings: &HttpsSettings) -> Option<String> {
     })
 }
 
-fn is_proxy(service: &Service) -> bool {
+pub(super) fn is_proxy(service: &Service) -> bool {
     https::is_proxy(service.spec().annotations())
 }
 
@@ -125,28 +126,13 @@ fn is_in(service: &Service, network_id: &str) -> bool {
 ///
 /// # Errors
 /// Fails if the proxy could not work in this cluster.
-fn check(nodes: &[Node], services: &[Service], needed: Feature) -> Result<usize, String> {
+fn check(nodes: &[Node], needed: Feature) -> Result<usize, String> {
     let managers = nodes.iter().filter(|node| node.role() == NodeRole::Manager);
     if let Some(old) = managers.clone().find(|node| !needed.is_on(node)) {
         return Err(format!(
             "the manager {} is a Docker engine or has an older swarmd; upgrade or demote it",
             node::name(old)
         ));
-    }
-    for spec in services
-        .iter()
-        .filter(|service| !is_proxy(service))
-        .map(Service::spec)
-    {
-        let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-        if let Some(port) = ports.find(|port| {
-            [80, 443].contains(&port.published_port) && port.protocol() == Protocol::Tcp
-        }) {
-            let (name, number) = (&spec.annotations().name, port.published_port);
-            return Err(format!(
-                "{name} publishes the port {number}, which the proxy needs; remove that port, and give the service a domain afterwards"
-            ));
-        }
     }
     match managers
         .filter(|node| node.spec().availability() == Availability::Active)
@@ -179,8 +165,8 @@ impl Enable {
             .nodes;
         let services = all_services(client, None).await?;
         let is_as_before = services.iter().any(is_proxy) && self.trusted_proxies.is_none();
-        let replicas = check(&nodes, &services, if is_as_before { HTTPS } else { ROUTES })
-            .map_err(Error::Https)?;
+        let replicas =
+            check(&nodes, if is_as_before { HTTPS } else { ROUTES }).map_err(Error::Https)?;
         let old_suffixes = private::configured(client).await?;
         let suffixes = self.private.apply(old_suffixes.clone(), &nodes)?;
         let network_id = self.ensure_network(client, &services).await?;
@@ -197,11 +183,17 @@ impl Enable {
         })
         .await?;
         session.print_warnings(&Vec::from_iter(contact_warning(&settings)))?;
-        let service = match services.into_iter().find(is_proxy) {
+        let (stored, others): (Vec<_>, Vec<_>) = services.into_iter().partition(is_proxy);
+        let service = match stored.into_iter().next() {
             Some(stored) => Box::pin(self.update(client, stored, &network_id, &nodes)).await?,
             None => {
                 let mut spec = proxy::service(&network_id);
                 self.configure(&mut spec);
+                let is_taken = |number| others.iter().any(|other| publishes(other, &[number]));
+                spec.endpoint
+                    .get_or_insert_default()
+                    .ports
+                    .retain(|port| !is_taken(port.published_port));
                 let reply = client
                     .control()
                     .create_service(CreateServiceRequest { spec: Some(spec) })
@@ -219,6 +211,13 @@ impl Enable {
         }
         if has_new_suffix {
             session.print_line(&advice(suffixes))?;
+        }
+        if let Some(old) = others.iter().find(|other| publishes(other, &proxy::PORTS)) {
+            return session.print_line(&format!(
+                "HTTPS is prepared, and {} keeps its ports for now. Deploy your services with the label \
+                skep.domain=NAME, and then run `swarmctl https switch`.",
+                old.spec().annotations().name
+            ));
         }
         session.print_line(
             "HTTPS is enabled. Point a domain's A records at your nodes, and give a service the \

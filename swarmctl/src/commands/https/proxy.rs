@@ -20,6 +20,9 @@ use skep_proto::{
 /// The version of Traefik with which the proxy is tested.
 pub(super) const IMAGE: &str = "traefik:3.7";
 
+/// The ports that the proxy publishes.
+pub(super) const PORTS: [u32; 2] = [80, 443];
+
 /// The directory of the routes in the container.
 const ROUTES: &str = "/etc/skep";
 
@@ -81,6 +84,14 @@ pub(super) fn network(subnet: Option<Ipv4Net>) -> NetworkSpec {
     spec
 }
 
+pub(super) fn port(number: u32) -> PortConfig {
+    PortConfig {
+        target_port: number,
+        published_port: number,
+        ..Default::default()
+    }
+}
+
 /// Returns the spec of a new proxy.
 pub(super) fn service(network_id: &str) -> ServiceSpec {
     let routes = Mount {
@@ -130,12 +141,7 @@ pub(super) fn service(network_id: &str) -> ServiceSpec {
         ..Default::default()
     };
     PROXY.clone_into(&mut spec.annotations_mut().name);
-    let port = |number: u32| PortConfig {
-        target_port: number,
-        published_port: number,
-        ..Default::default()
-    };
-    spec.endpoint.get_or_insert_default().ports = vec![port(80), port(443)];
+    spec.endpoint.get_or_insert_default().ports = PORTS.map(port).into();
     let task = spec.task_mut();
     task.runtime = Some(Runtime::Container(container));
     task.placement.get_or_insert_default().constraints =

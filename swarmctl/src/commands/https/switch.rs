@@ -1,0 +1,277 @@
+//! `swarmctl https switch`.
+
+use std::{future::ready, time::Duration};
+
+use clap::Args;
+use skep_client::{
+    Client,
+    https::{Site, sites},
+    reachability::{self, State, advice},
+    resources, update_service,
+};
+use skep_model::{
+    https::{self, PROXY, SETTINGS},
+    node,
+};
+use skep_proto::{
+    skep::HttpsSettings,
+    v1::{
+        ListNodesRequest, Node, NodeRole, PortConfig, Service, UpdateServiceRequest,
+        node_spec::Availability, node_status::State as NodeState, port_config::Protocol,
+    },
+};
+use skep_proto_internal::preflight::{CheckServiceRequest, preflight_client::PreflightClient};
+use skep_stack::state::all_services;
+use tokio::time::{Instant, sleep};
+
+use super::{enable::is_proxy, proxy, status::warning};
+use crate::{
+    Error,
+    commands::{Session, service::WaitFlags},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The times for which the command waits for a free port, and for the next certificate.
+const FREE_TIMEOUT: Duration = Duration::from_secs(600);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+const QUIET: WaitFlags = WaitFlags {
+    detach: false,
+    quiet: true,
+    timeout: Some(Duration::from_secs(300)),
+};
+
+/// Move the ports 80 and 443 from your own proxy to the cluster's
+///
+/// Port 80 moves first, so that the leader can order the certificates. Port 443 follows when each domain has one.
+/// The command removes the ports from a service that publishes them. If a process of the host has them, it waits until
+/// you have freed them.
+#[derive(Debug, Args)]
+pub(crate) struct Switch {
+    /// Switch even if a domain has no certificate, or its service does not answer
+    #[arg(long)]
+    force: bool,
+}
+
+fn is_among(port: &PortConfig, numbers: &[u32]) -> bool {
+    port.protocol() == Protocol::Tcp && numbers.contains(&port.published_port)
+}
+
+/// Whether a service publishes one of these TCP ports.
+pub(super) fn publishes(service: &Service, numbers: &[u32]) -> bool {
+    let mut ports = service
+        .spec()
+        .endpoint
+        .iter()
+        .flat_map(|endpoint| &endpoint.ports);
+    ports.any(|port| is_among(port, numbers))
+}
+
+async fn find_proxy(client: &Client) -> Result<Service, Error> {
+    let found = all_services(client, None).await?.into_iter().find(is_proxy);
+    found.ok_or_else(|| Error::Https(https::NOT_ENABLED.to_owned()))
+}
+
+async fn change_ports(
+    client: &Client,
+    service: Service,
+    change: impl Fn(&mut Vec<PortConfig>),
+) -> Result<Service, Error> {
+    let request = |service: Service| {
+        let mut spec = service.spec().clone();
+        change(&mut spec.endpoint.get_or_insert_default().ports);
+        ready(Ok::<_, Error>(UpdateServiceRequest {
+            service_version: service.meta().version,
+            service_id: service.id,
+            spec: Some(spec),
+            ..Default::default()
+        }))
+    };
+    Ok(Box::pin(update_service(client, service, request))
+        .await?
+        .service)
+}
+
+async fn active_managers(client: &Client) -> Result<Vec<Node>, Error> {
+    let mut nodes = client
+        .control()
+        .list_nodes(ListNodesRequest::default())
+        .await?
+        .into_inner()
+        .nodes;
+    nodes.retain(|node| {
+        node.role() == NodeRole::Manager
+            && node.spec().availability() == Availability::Active
+            && node.status().state() == NodeState::Ready
+    });
+    Ok(nodes)
+}
+
+/// Returns the name of an active manager on which any process listens on one of these ports now.
+async fn host_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, Error> {
+    for manager in &active_managers(client).await? {
+        let request = CheckServiceRequest {
+            spec: Some(proxy::service(PROXY)),
+            node_id: manager.id.clone(),
+            ports: numbers.to_vec(),
+            only_ports: true,
+        };
+        let found = PreflightClient::new(client.channel())
+            .check_service(request)
+            .await?;
+        if !found.into_inner().taken_ports.is_empty() {
+            return Ok(Some(node::name(manager).to_owned()));
+        }
+    }
+    Ok(None)
+}
+
+fn lacks_certificate(site: &&Site) -> bool {
+    !site.is_valid(jiff::Timestamp::now().as_second())
+}
+
+impl Switch {
+    pub(super) async fn run(self, session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+        let (stored, services) = (find_proxy(client).await?, all_services(client, None).await?);
+        let mut missing = Vec::new();
+        for number in proxy::PORTS {
+            if !publishes(&stored, &[number]) || is_blocked(client, number).await? {
+                missing.push(number);
+            }
+        }
+        let sites = sites(client, &services).await?;
+        if missing.is_empty() {
+            return session.print_line("The cluster's proxy has the ports 80 and 443.");
+        } else if !self.force {
+            check_sites(client, &sites).await?;
+        }
+        // A node takes a port that it has seen in use only after a pause, in case the process is restarting.
+        if publishes(&stored, &missing) {
+            let updated = change_ports(client, stored, |ports| {
+                ports.retain(|port| !is_among(port, &missing))
+            })
+            .await?;
+            QUIET.wait(session, client, &updated, false).await?;
+        }
+        if missing.contains(&443)
+            && !self.force
+            && sites.iter().any(|site| lacks_certificate(&site))
+        {
+            if missing.contains(&80) {
+                take(session, client, &[80]).await?;
+            }
+            await_certificates(session, client).await?;
+            missing = vec![443];
+        }
+        take(session, client, &missing).await?;
+        session.print_warnings(&failures(client).await?)?;
+        session.print_line("The cluster's proxy has the ports 80 and 443. Remove your old proxy, or its ports, from your files.")
+    }
+}
+
+/// Whether a manager does not publish a port of the proxy, because a process of its host has the port.
+async fn is_blocked(client: &Client, number: u32) -> Result<bool, Error> {
+    let (reports, managers) = (
+        client.network_reports().await?,
+        active_managers(client).await?,
+    );
+    let mut own = reports
+        .iter()
+        .filter(|report| managers.iter().any(|manager| manager.id == report.node_id));
+    Ok(own.any(|report| report.tcp_ports.contains(&number)))
+}
+
+/// Returns a sentence for each domain that does not answer.
+async fn failures(client: &Client) -> Result<Vec<String>, Error> {
+    let checks = reachability::fresh(client, Vec::new()).await?;
+    let failing = checks
+        .iter()
+        .filter(|check| !check.is_port && check.state() != State::Up);
+    Ok(failing.map(advice).collect())
+}
+
+/// Fails if the proxy would serve nothing, or a service that does not answer.
+async fn check_sites(client: &Client, sites: &[Site]) -> Result<(), Error> {
+    let problem = match failures(client).await?.pop() {
+        Some(failure) => failure,
+        None if sites.is_empty() => {
+            "no service has a domain; deploy your services with the label skep.domain first"
+                .to_owned()
+        }
+        None => return Ok(()),
+    };
+    Err(Error::Https(format!(
+        "{problem}. Nothing was changed; --force switches anyway"
+    )))
+}
+
+/// Moves ports to the proxy, and waits until it serves them.
+async fn take(session: &mut Session<'_>, client: &Client, numbers: &[u32]) -> Result<(), Error> {
+    let list = Vec::from_iter(numbers.iter().map(u32::to_string)).join(" and ");
+    let services = all_services(client, None).await?.into_iter();
+    let mut was_published = false;
+    for service in services.filter(|service| !is_proxy(service) && publishes(service, numbers)) {
+        session.print_line(&format!(
+            "Removing port {list} from {}.",
+            service.spec().annotations().name
+        ))?;
+        change_ports(client, service, |ports| {
+            ports.retain(|port| !is_among(port, numbers))
+        })
+        .await?;
+        was_published = true;
+    }
+    let (start, mut has_asked) = (Instant::now(), was_published);
+    while let Some(host) = host_with(client, numbers).await? {
+        if start.elapsed() > FREE_TIMEOUT {
+            return Err(Error::Https(format!(
+                "a process on {host} still uses port {list}; stop it, and repeat the command"
+            )));
+        } else if !std::mem::replace(&mut has_asked, true) {
+            let action = if numbers == [80] {
+                "Let it listen only on 443"
+            } else {
+                "Stop it"
+            };
+            session.print_line(&format!(
+                "A process on {host} uses port {list}. {action} now; the switch then continues."
+            ))?;
+            session.io.out.flush()?;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let add = |ports: &mut Vec<PortConfig>| ports.extend(numbers.iter().copied().map(proxy::port));
+    let updated = change_ports(client, find_proxy(client).await?, add).await?;
+    QUIET.wait(session, client, &updated, false).await
+}
+
+async fn await_certificates(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
+    session.print_line("The cluster's proxy has port 80. Waiting for the certificates.")?;
+    session.io.out.flush()?;
+    // Orders have failed while the old proxy had the port.
+    resources::change(client, SETTINGS, None, |settings: &mut HttpsSettings| {
+        settings.round += 1
+    })
+    .await?;
+    let (services, mut fewest, mut since) = (
+        all_services(client, None).await?,
+        usize::MAX,
+        Instant::now(),
+    );
+    loop {
+        let sites = sites(client, &services).await?;
+        let lacking = Vec::from_iter(sites.iter().filter(lacks_certificate));
+        let Some(first) = lacking.first() else {
+            return Ok(());
+        };
+        if lacking.len() < fewest {
+            (fewest, since) = (lacking.len(), Instant::now());
+        } else if since.elapsed() > ORDER_TIMEOUT {
+            let problem = warning(first)
+                .unwrap_or_else(|| format!("{} has no certificate yet", first.domain));
+            return Err(Error::Https(format!(
+                "{problem}. Your old proxy keeps port 443; repeat the command, or add --force"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
