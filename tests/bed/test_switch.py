@@ -19,7 +19,8 @@ http {
     ssl_certificate /run/old.pem;
     ssl_certificate_key /run/old.pem;
     server { listen 80; return 301 https://$host$request_uri; }
-    server { listen 443 ssl; return 200 '{"name": "old"}'; }
+    server { listen 443 ssl default_server; return 444; }
+    server { listen 443 ssl; server_name shop.example; return 200 '{"name": "old"}'; }
 }
 """
 

@@ -15,10 +15,12 @@ const DEPLOY: Duration = Duration::from_secs(900);
 
 /// Adds one finding for each service. It runs after all other checks, because one of them may have found the cause.
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
-    let down = facts
-        .checks
-        .iter()
-        .filter(|check| check.state() == State::Down);
+    // A failed deploy has confirmed the failure. Its message must have it, or a second one would follow.
+    let is_down = |check: &&AddressCheck| match check.state() {
+        State::Starting | State::Suspect => has_failed_deploy(facts, check),
+        state => state == State::Down,
+    };
+    let down = facts.checks.iter().filter(is_down);
     let (of_proxy, others): (Vec<_>, Vec<_>) =
         down.partition(|check| check.cause() == Cause::Proxy);
     if let Some(first) = of_proxy.first()
@@ -48,24 +50,36 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     findings.extend(Vec::from_iter(new));
 }
 
+/// Whether an address has failed without a break since a deploy of its stack has failed.
+fn has_failed_deploy(facts: &Facts, check: &AddressCheck) -> bool {
+    let service = facts
+        .services
+        .iter()
+        .find(|service| service.id == check.service_id);
+    let deploy = service.and_then(|service| facts.deploy_of(service));
+    deploy.is_some_and(|deploy| {
+        deploy.has_failed()
+            && deploy.age <= i64::try_from(check.failing_seconds).unwrap_or(i64::MAX)
+    })
+}
+
 fn diagnose(facts: &Facts, checks: &[&AddressCheck], earlier: &[Diagnosis]) -> Option<Diagnosis> {
     let (first, rest) = checks.split_first()?;
     let stack = affected::of_services(facts, [&*first.service]).pop_first()?;
     let mut topic = Kind::Address.of(&first.service).affecting([stack.clone()]);
-    let cause = earlier
+    let other = earlier
         .iter()
-        .find(|finding| explains(&finding.topic, first, &stack));
-    // One database that hangs breaks several services, and one firewall those of a whole node.
-    let shared = match first.cause() {
-        Cause::Application | Cause::NotReady => Some(Kind::Address.of(&stack)),
-        Cause::Network => Some(Kind::Address.of("")),
-        _ => None,
+        .find(|finding| explains(facts, finding, first, &stack));
+    let cause = match (other, first.cause()) {
+        (Some(finding), _) => Topic {
+            patience: Duration::ZERO,
+            ..finding.topic.clone()
+        },
+        // One firewall breaks the services of a whole node.
+        (None, Cause::Network) => Kind::Address.of(""),
+        (None, _) => Kind::Address.of(&first.first_service),
     };
-    let cause = cause.map(|finding| Topic {
-        patience: Duration::ZERO,
-        ..finding.topic.clone()
-    });
-    topic = topic.caused_by(cause.or(shared));
+    topic = topic.caused_by(Some(cause));
     if facts
         .deploys
         .get(&stack)
@@ -100,15 +114,14 @@ fn diagnose(facts: &Facts, checks: &[&AddressCheck], earlier: &[Diagnosis]) -> O
 }
 
 /// Whether another finding is the likely cause of a failed check.
-fn explains(other: &Topic, check: &AddressCheck, stack: &str) -> bool {
-    let names = Vec::from_iter(other.object().split('/'));
-    match (other.kind, check.cause()) {
-        (Kind::Deploy, Cause::NotReady | Cause::Setting | Cause::Application | Cause::Route) => {
-            other.stacks.contains(stack)
-        }
+fn explains(facts: &Facts, other: &Diagnosis, check: &AddressCheck, stack: &str) -> bool {
+    let names = Vec::from_iter(other.topic.object().split('/'));
+    match (other.topic.kind, check.cause()) {
+        (Kind::Deploy, _) => names[0] == stack && has_failed_deploy(facts, check),
         (Kind::ClosedRoute, Cause::Route) => names[0] == check.service,
+        // A warning can stay open for weeks, and would hide each outage in that time.
         (Kind::Service | Kind::Disk, Cause::Application | Cause::NotReady) => {
-            other.stacks.contains(stack)
+            other.severity == Severity::Critical && other.topic.stacks.contains(stack)
         }
         (Kind::Path | Kind::NodeNetwork | Kind::NodeDown, Cause::Network | Cause::Application) => {
             check.nodes.iter().any(|node| names.contains(&&**node))
@@ -121,69 +134,112 @@ fn explains(other: &Topic, check: &AddressCheck, stack: &str) -> bool {
 mod tests {
     use jiff::Timestamp;
     use skep_model::labels::STACK;
-    use skep_proto::v1::Service;
+    use skep_proto::{skep::stack_revision::Outcome, v1::Service};
 
     use super::*;
+    use crate::doctor::facts::Deploy;
 
-    /// Returns the incidents of these failures, beside an earlier finding.
-    fn incidents(failures: &[(&str, Cause)], earlier: Option<Topic>) -> Vec<String> {
+    /// Returns a cluster in which shop_web and wiki_web have failed for a minute.
+    fn failing(cause: Cause, state: State) -> Facts {
         let mut facts = Facts::new(Timestamp::UNIX_EPOCH);
-        for (name, cause) in failures {
-            let mut service = Service::default();
+        for name in ["shop_web", "wiki_web"] {
+            let mut service = Service {
+                id: name.to_owned(),
+                ..Default::default()
+            };
             let annotations = service.spec_mut().annotations_mut();
-            annotations.name = (*name).to_owned();
+            annotations.name = name.to_owned();
             annotations
                 .labels
                 .insert(STACK.to_owned(), name[..4].to_owned());
             facts.services.push(service);
-            facts
-                .checks
-                .extend(
-                    [State::Down, State::Down, State::Starting].map(|state| AddressCheck {
-                        service: (*name).to_owned(),
-                        state: state.into(),
-                        cause: (*cause).into(),
-                        nodes: vec!["node2".to_owned()],
-                        ..Default::default()
-                    }),
-                );
+            let check = AddressCheck {
+                service: name.to_owned(),
+                service_id: name.to_owned(),
+                first_service: name.to_owned(),
+                state: state.into(),
+                cause: cause.into(),
+                nodes: vec!["node2".to_owned()],
+                failing_seconds: 60,
+                ..Default::default()
+            };
+            facts.checks.extend([check.clone(), check]);
         }
-        let mut findings = Vec::from_iter(
-            earlier.map(|topic| Diagnosis::new(topic, Severity::Warning, String::new())),
-        );
-        check(&facts, &mut findings);
-        let mut incidents =
-            Vec::from_iter(findings.into_iter().map(|finding| finding.topic.incident));
-        incidents.dedup();
-        incidents
+        facts
+    }
+
+    /// Returns the incident of each new finding.
+    fn incidents(facts: &Facts, earlier: Topic, severity: Severity) -> Vec<String> {
+        let mut findings = vec![Diagnosis::new(
+            earlier.affecting(["shop".to_owned()]),
+            severity,
+            String::new(),
+        )];
+        check(facts, &mut findings);
+        findings
+            .into_iter()
+            .skip(1)
+            .map(|finding| finding.topic.incident)
+            .collect()
     }
 
     #[test]
     fn one_cause_is_one_incident() {
-        let both = |cause| [("shop_web", cause), ("wiki_web", cause)];
-        assert_eq!(
-            incidents(&both(Cause::Setting), None),
-            ["address/shop_web", "address/wiki_web"]
-        );
-        assert_eq!(incidents(&both(Cause::Proxy), None), ["proxy"]);
-        assert_eq!(incidents(&both(Cause::Network), None), ["address"]);
-        assert_eq!(
-            incidents(&both(Cause::Network), Some(Kind::Path.of("node1/node2"))),
-            ["path/node1/node2"]
-        );
-        let errors = [
-            ("shop_api", Cause::Application),
-            ("shop_web", Cause::Application),
-        ];
-        assert_eq!(incidents(&errors, None), ["address/shop"]);
-        let database = Kind::Service.of("shop_db").affecting(["shop".to_owned()]);
-        assert_eq!(
-            incidents(&errors, Some(database.clone())),
-            ["service/shop_db"]
-        );
-        assert_eq!(
-            incidents(&both(Cause::Setting)[..1], Some(database)),
-            ["service/shop_db", "address/shop_web"]
-        );
+        use Severity::{Critical, Warning};
+        let (path, database) = (Kind::Path.of("node1/node2"), Kind::Service.of("shop_db"));
+        for (cause, earlier, severity, expected) in [
+            (
+                Cause::Setting,
+                &database,
+                Critical,
+                "address/shop_web address/wiki_web",
+            ),
+            (
+                Cause::Application,
+                &database,
+                Critical,
+                "service/shop_db address/wiki_web",
+            ),
+            (
+                Cause::Application,
+                &database,
+                Warning,
+                "address/shop_web address/wiki_web",
+            ),
+            (Cause::Proxy, &database, Critical, "proxy"),
+            (Cause::Network, &database, Critical, "address address"),
+            (
+                Cause::Network,
+                &path,
+                Critical,
+                "path/node1/node2 path/node1/node2",
+            ),
+        ] {
+            let found = incidents(&failing(cause, State::Down), earlier.clone(), severity);
+            assert_eq!(found.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_failed_deploy_explains_only_a_failure_that_it_has_left() {
+        for (age, state, expected) in [
+            (10, State::Starting, "deploy/shop"),
+            (3600, State::Starting, ""),
+            (3600, State::Down, "address/shop_web address/wiki_web"),
+        ] {
+            let (mut facts, mut deploy) = (
+                failing(Cause::Setting, state),
+                Deploy {
+                    age,
+                    ..Default::default()
+                },
+            );
+            deploy.revision.set_outcome(Outcome::Failed);
+            facts.deploys.insert("shop".to_owned(), deploy);
+            assert_eq!(
+                incidents(&facts, Kind::Deploy.of("shop"), Severity::Warning).join(" "),
+                expected
+            );
+        }
     }
 }

@@ -50,6 +50,7 @@ pub(super) fn last(
                 is_running: own.any(is_recent)
                     || revision.outcome() == Outcome::Unfinished && is_recent(record),
                 version: record.meta().version().index,
+                age: facts.seconds_since(record.meta().updated_at),
                 revision,
             };
             Some((name, deploy))

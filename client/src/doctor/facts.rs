@@ -189,6 +189,8 @@ pub(super) struct Deploy {
     pub revision: StackRevision,
     /// The version of its record, which changes with each attempt.
     pub version: u64,
+    /// The seconds since its record has changed.
+    pub age: i64,
     /// Whether a client works on the stack.
     pub is_running: bool,
 }

@@ -31,6 +31,10 @@ fn ids<'a>(services: impl Iterator<Item = &'a Service>) -> Vec<String> {
     services.map(|service| service.id.clone()).collect()
 }
 
+fn key(check: &AddressCheck) -> [String; 2] {
+    [check.service.clone(), check.address.clone()]
+}
+
 impl Baseline {
     pub async fn read(client: &Client, state: &State, options: Options) -> Result<Self, Error> {
         let ids = ids(state.own_services());
@@ -65,15 +69,29 @@ pub(crate) async fn run(
     let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
     // A task that crashes meanwhile has no check. Its last failure must still count.
     let (mut latest, mut shown) = (BTreeMap::new(), BTreeMap::new());
+    let mut failing_since = BTreeMap::new();
     let (warnings, failures) = loop {
         for check in outlast(|_| reachability::fresh(client, ids(services.iter()))).await? {
-            latest.insert((check.service.clone(), check.address.clone()), check);
+            match check.state() {
+                Reached::Up => drop(failing_since.remove(&key(&check))),
+                _ => drop(
+                    failing_since
+                        .entry(key(&check))
+                        .or_insert_with(Instant::now),
+                ),
+            }
+            latest.insert(key(&check), check);
         }
-        let checks = Vec::from_iter(latest.values().cloned());
+        let (checks, now) = (Vec::from_iter(latest.values().cloned()), Instant::now());
         let with = |wanted: Decision| {
             let decide = |check: &AddressCheck| {
                 let before = baseline.map(|baseline| &baseline.0[..]);
-                Case::of(check, &checks, before, plan).decide(start.elapsed(), options.timeout)
+                // Addresses that fail in turns must not keep the deploy waiting for ever.
+                let since = failing_since
+                    .get(&key(check))
+                    .filter(|_| now - start < options.timeout);
+                Case::of(check, &checks, before, plan)
+                    .decide(now - *since.unwrap_or(&start), options.timeout)
             };
             Vec::from_iter(
                 checks

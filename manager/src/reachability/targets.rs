@@ -10,7 +10,7 @@ use skep_model::{
     features::CHECKS,
     https::{self, PROXY},
     labels::{
-        CHECK,
+        CHECK, STACK,
         scoped::{CheckPath, Scope},
     },
     node,
@@ -46,6 +46,7 @@ pub(super) struct Targets {
 pub(super) struct Target {
     pub service_id: String,
     pub service: String,
+    pub stack: Option<String>,
     /// As users read it.
     pub address: String,
     /// The port of the containers. `None` for a redirect.
@@ -269,6 +270,7 @@ fn of_page(snapshot: &Snapshot, page: &Page<'_, '_>) -> Option<Target> {
     Some(Target {
         service_id: service.id.clone(),
         service: name.clone(),
+        stack: page.service.annotations().labels.get(STACK).cloned(),
         address: page.url(),
         port: route
             .backend()
@@ -316,6 +318,7 @@ fn of_ports(snapshot: &Snapshot, service: &Service, listened: &BTreeSet<String>)
         let mut target = Target {
             service_id: service.id.clone(),
             service: spec.annotations().name.clone(),
+            stack: spec.annotations().labels.get(STACK).cloned(),
             address: format!(
                 "port {number}/{}",
                 port.protocol().as_str_name().to_lowercase()

@@ -164,6 +164,23 @@ fn a_denial_by_the_proxy_says_nothing_about_the_application() {
 }
 
 #[test]
+fn a_denial_proves_nothing_while_the_node_is_silent() {
+    let mut protected = target(Kind::Page(Request {
+        is_protected: true,
+        ..request()
+    }));
+    assert_eq!(
+        judge(&protected, Some(&Visit::Answer(401)), &[]),
+        Verdict::Works(None)
+    );
+    protected.replicas[0].can_be_inspected = true;
+    assert_eq!(
+        judge(&protected, Some(&Visit::Answer(401)), &[]),
+        Verdict::Unknown
+    );
+}
+
+#[test]
 fn only_a_plain_http_backend_gets_a_connection_from_its_node() {
     let inspected = Replica {
         can_be_inspected: true,
@@ -309,4 +326,42 @@ fn a_port_is_down_only_if_it_has_listened_under_any_leader() {
     assert_eq!(next.run(30, SILENT), [State::Suspect, State::Down]);
     next.history.keep(&[]);
     assert!(next.history.listened_ports().is_empty());
+}
+
+#[test]
+fn only_services_that_begin_to_fail_together_share_an_outage() {
+    let targets = ["web", "api", "admin"].map(|name| {
+        let page = target(Kind::Page(request()));
+        Arc::new(Target {
+            service: name.into(),
+            service_id: name.into(),
+            stack: Some("shop".into()),
+            ..page
+        })
+    });
+    let mut history = History::default();
+    history.keep(&targets);
+    for (target, time) in targets.iter().zip([100, 110, 200]) {
+        history.record(target, Verdict::Fails(Failure::Status(500)), at(time));
+    }
+    history.record(&targets[0], Verdict::Works(None), at(200));
+    let first = targets
+        .each_ref()
+        .map(|target| history.describe(target, at(200)).unwrap().first_service);
+    assert_eq!(first, ["web", "web", "admin"]);
+}
+
+#[test]
+fn the_success_of_an_old_task_does_not_count_for_a_new_one() {
+    let mut leader = Leader::new(Kind::Page(request()));
+    leader.run(20, None);
+    leader
+        .history
+        .record(&leader.target, Verdict::Unknown, at(30));
+    assert!(leader.history.describe(&leader.target, at(30)).is_some());
+    leader.replace_task();
+    leader
+        .history
+        .record(&leader.target, Verdict::Unknown, at(40));
+    assert_eq!(leader.history.describe(&leader.target, at(40)), None);
 }

@@ -84,7 +84,15 @@ pub(super) fn judge(
         (Visit::ProxyError(503), _) if request.fault.is_some() => dropped(503),
         (_, Verdict::Fails(failure)) => failure,
         (Visit::Answer(status), _) if is_error(request, *status) => Failure::Status(*status),
-        (Visit::Answer(_), Verdict::Unknown) => return Verdict::Works(None),
+        // A node that cannot inspect its tasks would otherwise keep an earlier failure for ever.
+        (Visit::Answer(_), Verdict::Unknown)
+            if target
+                .replicas
+                .iter()
+                .all(|replica| target.inspection(replica).is_none()) =>
+        {
+            return Verdict::Works(None);
+        }
         (Visit::Answer(_), works) => return works,
         // Some gRPC servers reset the stream of a request that is not a call.
         (Visit::ProxyError(500 | 502), of_tasks) if request.backend == Scheme::Grpc => {

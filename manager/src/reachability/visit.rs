@@ -1,6 +1,12 @@
 //! Requests pages through the proxy, as a visitor without a password does.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    error::Error as _,
+    io::{self, ErrorKind},
+    iter,
+    net::SocketAddr,
+    time::Duration,
+};
 
 use http::header::{HOST, LOCATION, SET_COOKIE};
 use reqwest::{Client, Response, redirect::Policy};
@@ -73,8 +79,9 @@ impl Visitor {
                 Ok(response) if response.status() == NO_ROUTE => {
                     return Self::Connected { client, origin };
                 }
-                Ok(_) => outcome = Self::Absent,
-                Err(_) => {}
+                Err(error) if error.is_timeout() || is_refusal(&error) => {}
+                // Another server has the port. It may well close the connection for a name that it does not know.
+                _ => outcome = Self::Absent,
             }
         }
         outcome
@@ -98,6 +105,21 @@ impl Visitor {
             Err(_) => None,
         }
     }
+}
+
+fn is_refusal(error: &reqwest::Error) -> bool {
+    let causes = iter::successors(error.source(), |cause| (*cause).source());
+    let mut kinds = causes
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .map(io::Error::kind);
+    kinds.any(|kind| {
+        matches!(
+            kind,
+            ErrorKind::ConnectionRefused
+                | ErrorKind::HostUnreachable
+                | ErrorKind::NetworkUnreachable
+        )
+    })
 }
 
 /// The client accepts any certificate, because it sends no secret. The doctor checks certificates by their records.

@@ -17,8 +17,10 @@ use crate::{Action, Plan, rules::has_health_check};
 const ROUTE: Duration = Duration::from_secs(5);
 /// The time for which a failure must last.
 const CONFIRMATION: Duration = Duration::from_secs(10);
-/// The time for which an application that starts may give errors, or listen on other ports.
+/// The time for which an application that starts may give errors.
 const START: Duration = Duration::from_secs(60);
+/// The age until which a task without a health check may listen only elsewhere. Its port for metrics can open first.
+const OPENING: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -91,7 +93,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// `waited` is the time since the end of the rollout.
+    /// `waited` is the time for which each check of the address has failed.
     pub fn decide(&self, waited: Duration, timeout: Duration) -> Decision {
         let (check, cause) = (self.check, self.check.cause());
         let (has_worked, is_changed) = (
@@ -112,14 +114,15 @@ impl<'a> Case<'a> {
             _ if !has_worked && (!is_changed || check.is_port) => return Decision::Warn,
             _ => {}
         }
-        let start = START.max(2 * Duration::from_secs(check.slowest_start_seconds));
-        let is_starting =
-            !self.has_health_check && Duration::from_secs(check.task_age_seconds) < start;
+        let slowest = 2 * Duration::from_secs(check.slowest_start_seconds);
+        let (start, opening) = (START.max(slowest), OPENING.max(slowest));
+        let is_opening =
+            !self.has_health_check && Duration::from_secs(check.task_age_seconds) < opening;
         let limit = match (cause, self.before) {
             (Cause::Route, _) => ROUTE,
             (Cause::NotReady, Before::Working) => timeout,
             (Cause::NotReady | Cause::Application, Before::Working | Before::Absent) => start,
-            (Cause::Setting, _) if is_starting => start,
+            (Cause::Setting, _) if is_opening => opening,
             _ => CONFIRMATION,
         };
         match cause {
@@ -156,11 +159,19 @@ fn is_harmless(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         .routes
         .iter()
         .any(Route::is_protected);
+    // The routers of other services can use its middlewares.
+    let routing = |spec: &ServiceSpec| {
+        let mut settings = proxies::settings(spec);
+        settings.retain(|setting| is_protected || setting.key.contains(".middlewares."));
+        settings
+    };
+    let ports = |spec: &ServiceSpec| spec.endpoint.clone().unwrap_or_default().ports;
     new.update
         .is_some_and(|update| update.failure_action() == FailureAction::Rollback)
         && !mounts.any(volume::holds_data)
         && Guards::of(old) == Guards::of(new)
-        && (!is_protected || proxies::settings(old) == proxies::settings(new))
+        && routing(old) == routing(new)
+        && (!is_protected || ports(old).iter().all(|port| ports(new).contains(port)))
 }
 
 #[cfg(test)]
@@ -209,7 +220,7 @@ mod tests {
     fn a_deploy_fails_if_it_breaks_an_address_and_waits_for_a_slow_start() {
         for (cause, before, change, has_health_check, expected) in [
             (Setting, Working, Change::Service, true, (Fail, 10)),
-            (Setting, Working, Change::Service, false, (Fail, 55)),
+            (Setting, Working, Change::Service, false, (Fail, 115)),
             (Setting, Absent, Change::Service, true, (Fail, 10)),
             (Setting, Failing, Change::OtherServices, true, (Warn, 0)),
             (Setting, Absent, Change::Nothing, true, (Warn, 0)),
@@ -299,6 +310,20 @@ mod tests {
             &spec(&[("skep.domain.password", "staff")], &[])
         ));
         assert!(!is_harmless(&old, &spec(&login, &[])));
+        let users = |users| {
+            spec(
+                &[("traefik.http.middlewares.m.basicauth.users", users)],
+                &[],
+            )
+        };
+        assert!(!is_harmless(&users("a:b,c:d"), &users("a:b")));
+        let mut bypassed = spec(&login, &[]);
+        bypassed
+            .endpoint
+            .get_or_insert_default()
+            .ports
+            .push(Default::default());
+        assert!(!is_harmless(&bypassed, &spec(&login, &[])));
         assert!(!is_harmless(
             &old,
             &ServiceSpec {

@@ -119,6 +119,8 @@ struct Gap {
     /// The position of the second service's route.
     position: usize,
     scope: Scope,
+    /// Whether the route names a path of this scope.
+    is_evident: bool,
     password: Option<Password>,
     allow: Option<Allow>,
     /// The service that protects the domain, and the length of its path.
@@ -134,8 +136,14 @@ fn find_gaps(routes: &[Route<'_>], stack: &str) -> Vec<Gap> {
             return;
         }
         let (theirs, own) = (outer.guards, inner.guards);
-        gaps.extend(inner.divided_by(theirs).into_iter().map(|scope| {
+        let mut scopes = inner.divided_by(theirs);
+        // A router can match more than its paths tell. PathPrefix(`/api`) also matches /apiv2.
+        if inner.route.address().is_none() {
+            scopes.extend(outer.divided_by(theirs));
+        }
+        gaps.extend(scopes.into_iter().map(|scope| {
             Gap {
+                is_evident: inner.scope.covers(&scope),
                 position: inner.position,
                 password: theirs
                     .password
@@ -176,6 +184,7 @@ pub(super) fn inherit(routes: &mut [Route<'_>]) {
     for Gap {
         position,
         scope,
+        is_evident,
         password,
         allow,
         outer,
@@ -204,7 +213,7 @@ pub(super) fn inherit(routes: &mut [Route<'_>]) {
                 "all",
             ),
         ] {
-            route.gaps.extend(is_restricted.then(|| format!(
+            route.gaps.extend((is_restricted && is_evident).then(|| format!(
                 "{inner} serves {scope} without the label {label} of {outer}; give it that label too, or {label}={open}"
             )));
         }

@@ -276,6 +276,7 @@ fn a_second_service_inherits_the_protection_of_its_path() {
             ("a/api/open", "shop_api:80"),
             ("b/api", "shop_api:80"),
             ("a/admin", "shop_admin:80 staff"),
+            ("a/administer", "shop_admin:80 staff"),
             ("a/blog", "shop_blog:80"),
         ],
     );

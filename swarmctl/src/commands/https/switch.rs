@@ -31,8 +31,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The times for which the command waits for a free port, and for the next certificate.
+/// The times for which the command waits for the user to free a port, for a task to do so, and for the next certificate.
 const FREE_TIMEOUT: Duration = Duration::from_secs(600);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 const QUIET: WaitFlags = WaitFlags {
     detach: false,
@@ -106,8 +107,9 @@ async fn active_managers(client: &Client) -> Result<Vec<Node>, Error> {
     Ok(nodes)
 }
 
-/// Returns the name of an active manager on which any process listens on one of these ports now.
-async fn host_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, Error> {
+/// Returns the names of the active managers if a process listens on one of these ports on each of them now.
+async fn hosts_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, Error> {
+    let mut names = Vec::new();
     for manager in &active_managers(client).await? {
         let request = CheckServiceRequest {
             spec: Some(proxy::service(PROXY)),
@@ -118,11 +120,12 @@ async fn host_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, E
         let found = PreflightClient::new(client.channel())
             .check_service(request)
             .await?;
-        if !found.into_inner().taken_ports.is_empty() {
-            return Ok(Some(node::name(manager).to_owned()));
+        if found.into_inner().taken_ports.is_empty() {
+            return Ok(None);
         }
+        names.push(node::name(manager).to_owned());
     }
-    Ok(None)
+    Ok(Some(names.join(", ")))
 }
 
 fn lacks_certificate(site: &&Site) -> bool {
@@ -168,16 +171,17 @@ impl Switch {
     }
 }
 
-/// Whether a manager does not publish a port of the proxy, because a process of its host has the port.
+/// Whether no manager publishes a port of the proxy, because a process of its host has the port.
 async fn is_blocked(client: &Client, number: u32) -> Result<bool, Error> {
     let (reports, managers) = (
         client.network_reports().await?,
         active_managers(client).await?,
     );
-    let mut own = reports
+    let blocked = reports
         .iter()
-        .filter(|report| managers.iter().any(|manager| manager.id == report.node_id));
-    Ok(own.any(|report| report.tcp_ports.contains(&number)))
+        .filter(|report| report.tcp_ports.contains(&number));
+    let is_blocked = |manager: &Node| blocked.clone().any(|report| report.node_id == manager.id);
+    Ok(managers.iter().all(is_blocked))
 }
 
 /// Returns a sentence for each domain that does not answer.
@@ -204,44 +208,70 @@ async fn check_sites(client: &Client, sites: &[Site]) -> Result<(), Error> {
     )))
 }
 
-/// Moves ports to the proxy, and waits until it serves them.
+/// Moves ports to the proxy, and waits until it serves them. After a failure, a service gets its ports back.
 async fn take(session: &mut Session<'_>, client: &Client, numbers: &[u32]) -> Result<(), Error> {
     let list = Vec::from_iter(numbers.iter().map(u32::to_string)).join(" and ");
-    let services = all_services(client, None).await?.into_iter();
-    let mut was_published = false;
-    for service in services.filter(|service| !is_proxy(service) && publishes(service, numbers)) {
-        session.print_line(&format!(
-            "Removing port {list} from {}.",
-            service.spec().annotations().name
-        ))?;
-        change_ports(client, service, |ports| {
-            ports.retain(|port| !is_among(port, numbers))
-        })
-        .await?;
-        was_published = true;
+    let mut owners = all_services(client, None).await?;
+    owners.retain(|service| !is_proxy(service) && publishes(service, numbers));
+    let mut changed = Vec::new();
+    let moved = async {
+        for service in &owners {
+            session.print_line(&format!(
+                "Removing port {list} from {}.",
+                service.spec().annotations().name
+            ))?;
+            let remove =
+                |ports: &mut Vec<PortConfig>| ports.retain(|port| !is_among(port, numbers));
+            changed.push(change_ports(client, service.clone(), remove).await?);
+        }
+        await_free(session, client, numbers, &list, owners.is_empty()).await?;
+        let add =
+            |ports: &mut Vec<PortConfig>| ports.extend(numbers.iter().copied().map(proxy::port));
+        let updated = change_ports(client, find_proxy(client).await?, add).await?;
+        QUIET.wait(session, client, &updated, false).await
+    };
+    let result = moved.await;
+    for (old, service) in owners.iter().zip(changed).filter(|_| result.is_err()) {
+        let ports = old.spec().endpoint.clone().unwrap_or_default().ports;
+        let name = &old.spec().annotations().name;
+        session.print_warnings(&[
+            match change_ports(client, service, |now| now.clone_from(&ports)).await {
+                Ok(_) => format!("{name} has port {list} again"),
+                Err(error) => format!("cannot give port {list} back to {name}: {error}"),
+            },
+        ])?;
     }
-    let (start, mut has_asked) = (Instant::now(), was_published);
-    while let Some(host) = host_with(client, numbers).await? {
-        if start.elapsed() > FREE_TIMEOUT {
+    result
+}
+
+/// With `asks`, the user must free the ports. Otherwise the old task of a service is about to stop.
+async fn await_free(
+    session: &mut Session<'_>,
+    client: &Client,
+    numbers: &[u32],
+    list: &str,
+    mut asks: bool,
+) -> Result<(), Error> {
+    let deadline = Instant::now() + if asks { FREE_TIMEOUT } else { STOP_TIMEOUT };
+    while let Some(hosts) = hosts_with(client, numbers).await? {
+        if Instant::now() > deadline {
             return Err(Error::Https(format!(
-                "a process on {host} still uses port {list}; stop it, and repeat the command"
+                "a process on {hosts} still uses port {list}; stop it, and repeat the command"
             )));
-        } else if !std::mem::replace(&mut has_asked, true) {
+        } else if std::mem::take(&mut asks) {
             let action = if numbers == [80] {
                 "Let it listen only on 443"
             } else {
                 "Stop it"
             };
             session.print_line(&format!(
-                "A process on {host} uses port {list}. {action} now; the switch then continues."
+                "A process on {hosts} uses port {list}. {action} now; the switch then continues."
             ))?;
             session.io.out.flush()?;
         }
         sleep(POLL_INTERVAL).await;
     }
-    let add = |ports: &mut Vec<PortConfig>| ports.extend(numbers.iter().copied().map(proxy::port));
-    let updated = change_ports(client, find_proxy(client).await?, add).await?;
-    QUIET.wait(session, client, &updated, false).await
+    Ok(())
 }
 
 async fn await_certificates(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
