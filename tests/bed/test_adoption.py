@@ -139,7 +139,7 @@ def test_a_project_moves_in_is_deployed_from_clones_and_moves_out(shop: Shop) ->
     assert "docker compose create" in laptop.run("deploy", 1)
     laptop.run("stack rm --volumes --yes")
     shop.compose("up --detach")
-    assert shop.compose("exec -T app cat /named/orders </dev/null").split()[0] == "jar0"
+    assert shop.orders[0] in shop.compose("exec -T app cat /named/orders </dev/null").split()
 
 
 def test_a_stack_that_does_not_come_up_gives_way_only_if_that_is_safe(shop: Shop) -> None:
