@@ -96,7 +96,8 @@ def test_a_deploy_reports_what_a_visitor_gets(sites: Sites) -> None:
         sites.ship("wiki", ports=["8100:8000"], healthcheck=HEALTHY, **data)
         output = sites.ship("wiki", check=False, ports=["8100:8000"], **data, **moved)
         assert "port 8100/tcp fails: nothing listens on 8000; the task listens on 3000" in output, output
-        assert "rolled back" not in output and output.endswith("exit 4"), output
+        assert "not rolled back, because the new version may have changed its data" in output, output
+        assert output.endswith("exit 4"), output
         assert "bare connection" not in sites.ctl("service logs wiki_web")
 
     def harmless() -> None:

@@ -81,7 +81,10 @@ def test_one_label_for_each_need(proxy: Proxy) -> None:
     proxy.expect({"shop/admin": 200}, login("ant:sugar"))
     with pytest.raises(ChildProcessError, match="in use as the password"):
         proxy.ctl("secret rm shop_staff-v3")
-    proxy.ctl("stack rollback shop")
+    with pytest.raises(ChildProcessError, match="may open pages or accept old passwords"):
+        proxy.ctl("stack rollback shop")
+    assert proxy.get("shop/admin", LOGIN) == 401
+    proxy.ctl("stack rollback --allow-old-protection shop")
     proxy.expect({"shop/admin": 200}, LOGIN)
     assert proxy.ask("shop").facts["task"] == task
     proxy.ctl("stack rm shop")

@@ -13,6 +13,8 @@ pub enum Harm {
     Change,
     /// A service loses files that are not part of a release.
     Deletion,
+    /// A rollback replaces a password or an allow-list.
+    OldProtection,
     /// An unset variable empties a value.
     Unset,
 }
@@ -24,6 +26,7 @@ impl Harm {
             Self::Bypass => "--allow-bypass",
             Self::Change => "--allow-change",
             Self::Deletion => "--allow-delete",
+            Self::OldProtection => "--allow-old-protection",
             Self::Unset => "--allow-unset",
         }
     }

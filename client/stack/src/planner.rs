@@ -74,8 +74,13 @@ pub struct DeployOptions {
 pub enum Goal {
     /// A project.
     Files(Box<Project>, Box<DeployOptions>),
-    /// The revision with this number, or else the last good one.
-    Revision(Option<u64>),
+    /// An earlier revision.
+    Revision {
+        /// `None` for the last good one.
+        number: Option<u64>,
+        /// The harm that the user has accepted.
+        allowed: Option<Harm>,
+    },
 }
 
 impl Goal {
@@ -83,7 +88,7 @@ impl Goal {
     pub fn adoption(&self) -> Option<&Adoption> {
         match self {
             Self::Files(_, options) => options.adoption.as_ref(),
-            Self::Revision(_) => None,
+            Self::Revision { .. } => None,
         }
     }
 }
@@ -150,7 +155,9 @@ impl<W: Workspace> Planner<'_, W> {
         let (client, state) = (self.client, State::read(self.client, self.stack).await?);
         let (project, options) = match self.goal {
             Goal::Files(project, options) => (project, options),
-            Goal::Revision(number) => return Box::pin(self.rollback(state, *number)).await,
+            Goal::Revision { number, allowed } => {
+                return Box::pin(self.rollback(state, *number, *allowed)).await;
+            }
         };
         let mut draft = Draft::new(state, project, options, &mut self.workspace)?;
         let found = versions::find_all(client, &draft.state, &draft.wanted).await?;
@@ -164,7 +171,12 @@ impl<W: Workspace> Planner<'_, W> {
         Ok(draft.finish(&self.findings, self.prune, &self.workspace)?)
     }
 
-    async fn rollback(&self, state: State, number: Option<u64>) -> Result<Planned, W::Error> {
+    async fn rollback(
+        &self,
+        state: State,
+        number: Option<u64>,
+        allowed: Option<Harm>,
+    ) -> Result<Planned, W::Error> {
         let revision = history::earlier(&state, number)?;
         // An interrupted hand-back leaves the history, and gives the data to the Compose project.
         let warnings = match state.own_services().next() {
@@ -179,9 +191,16 @@ impl<W: Workspace> Planner<'_, W> {
             .specs_mut()
             .try_for_each(|spec| self.workspace.add_login(spec))?;
         let mut plan = Plan::rollback(&state, revision, wanted.spec, self.prune)?;
-        plan.warnings.extend(warnings);
+        let protection = bypasses::OldProtection::of(&plan);
+        plan.warnings
+            .extend(warnings.into_iter().chain(protection.possible));
+        let losses = protection
+            .certain
+            .into_iter()
+            .map(|text| Harm::OldProtection.loss(text));
         Ok(Planned {
             plan,
+            losses: losses.filter(|loss| Some(loss.harm) != allowed).collect(),
             origin: format!("revision {}", revision.number),
             state,
             ..Default::default()

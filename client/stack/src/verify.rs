@@ -129,18 +129,22 @@ pub(crate) async fn run(
     let mut lines = Vec::from_iter(failures.iter().map(advice));
     for service in &services {
         let name = &service.spec().annotations().name;
-        if failures.iter().any(|check| check.service == *name)
-            && decision::may_roll_back(service, plan)
-        {
-            report(Event::Progress {
-                service: name.clone(),
-                text: "rolling back".to_owned(),
-            });
-            lines.push(match roll_back(client, service, options).await {
-                Ok(()) => format!("{name} was rolled back"),
-                Err(error) => format!("The rollback of {name} has failed: {error}"),
-            });
+        let old = decision::replaced(service, plan);
+        let Some(old) = old.filter(|_| failures.iter().any(|check| check.service == *name)) else {
+            continue;
+        };
+        if let Some(obstacle) = decision::obstacle(old, service.spec()) {
+            lines.push(format!("{name} is not rolled back, because {obstacle}"));
+            continue;
         }
+        report(Event::Progress {
+            service: name.clone(),
+            text: "rolling back".to_owned(),
+        });
+        lines.push(match roll_back(client, service, options).await {
+            Ok(()) => format!("{name} was rolled back"),
+            Err(error) => format!("The rollback of {name} has failed: {error}"),
+        });
     }
     Err(rollout::failure(state, plan, lines, &[]))
 }

@@ -10,7 +10,8 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use skep_client::Client;
 use skep_stack::{
-    Action, Event, Lock, Options, Plan, State, Step, Switch, forecast, history, points, state,
+    Action, Event, Lock, Options, Plan, State, Step, Switch, bypasses::OldProtection, forecast,
+    history, points, state,
 };
 
 use crate::{
@@ -76,6 +77,8 @@ impl Request {
         let plan = Plan::rollback(&state, revision, revision.spec().clone(), false)?;
         let mut warnings = vec![history::rollback_warning(&state)];
         warnings.extend_from_slice(&plan.warnings);
+        let protection = OldProtection::of(&plan);
+        warnings.extend(protection.certain.into_iter().chain(protection.possible));
         warnings.extend(forecast::warnings(client, &state, &plan).await);
         let points = points::of_rollback(client, &state, &plan).await?;
         let points = points.into_iter().filter_map(|point| {

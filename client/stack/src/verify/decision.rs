@@ -3,15 +3,10 @@
 use std::time::Duration;
 
 use skep_client::reachability::{AddressCheck, Cause, State};
-use skep_model::{
-    routes::{Route, Table, settings::Guards},
-    service::container,
-    team::proxies,
-    volume,
-};
+use skep_model::{service::container, volume};
 use skep_proto::v1::{Service, ServiceSpec, update_config::FailureAction};
 
-use crate::{Action, Plan, rules::has_health_check};
+use crate::{Action, Plan, bypasses::may_weaken, rules::has_health_check};
 
 /// The time in which each proxy gets a new route.
 const ROUTE: Duration = Duration::from_secs(5);
@@ -136,42 +131,40 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Whether the deploy may undo its update of a service.
-pub(super) fn may_roll_back(service: &Service, plan: &Plan) -> bool {
+/// The reason why a deploy does not undo its update of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("the new version may have changed its data")]
+    Data,
+    #[error("that could weaken its protection")]
+    Protection,
+    #[error("its failure_action is not rollback")]
+    Policy,
+}
+
+/// Returns the spec that a service has had before this deploy has updated it. A rollback is never undone.
+pub(super) fn replaced<'a>(service: &'a Service, plan: &Plan) -> Option<&'a ServiceSpec> {
     let mut steps = plan
         .steps
         .iter()
         .filter(|step| matches!(step.action, Action::Update(_)));
-    plan.rollback_to.is_none()
-        && steps.any(|step| step.name() == service.spec().annotations().name)
-        && service
-            .previous_spec
-            .as_ref()
-            .is_some_and(|old| is_harmless(old, service.spec()))
+    let is_updated = plan.rollback_to.is_none()
+        && steps.any(|step| step.name() == service.spec().annotations().name);
+    service.previous_spec.as_ref().filter(|_| is_updated)
 }
 
-/// Whether the return to an old spec neither gives written data to an older version, nor takes protection away.
-fn is_harmless(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+pub(super) fn obstacle(old: &ServiceSpec, new: &ServiceSpec) -> Option<Obstacle> {
     let mut mounts = container(new.task())
         .into_iter()
         .flat_map(|container| &container.mounts);
-    let is_protected = Table::of(&[new], &())
-        .routes
-        .iter()
-        .any(Route::is_protected);
-    // The routers of other services can use its middlewares.
-    let routing = |spec: &ServiceSpec| {
-        let mut settings = proxies::settings(spec);
-        settings.retain(|setting| is_protected || setting.key.contains(".middlewares."));
-        settings
-    };
-    let ports = |spec: &ServiceSpec| spec.endpoint.clone().unwrap_or_default().ports;
-    new.update
-        .is_some_and(|update| update.failure_action() == FailureAction::Rollback)
-        && !mounts.any(volume::holds_data)
-        && Guards::of(old) == Guards::of(new)
-        && routing(old) == routing(new)
-        && (!is_protected || ports(old).iter().all(|port| ports(new).contains(port)))
+    if mounts.any(volume::holds_data) {
+        Some(Obstacle::Data)
+    } else if may_weaken(new, old) {
+        Some(Obstacle::Protection)
+    } else {
+        let action = new.update.map(|update| update.failure_action());
+        (action != Some(FailureAction::Rollback)).then_some(Obstacle::Policy)
+    }
 }
 
 #[cfg(test)]
@@ -234,7 +227,7 @@ mod tests {
                 (Fail, 60),
             ),
             (Application, Failing, Change::Service, true, (Warn, 10)),
-            (Cause::Route, Working, Change::Service, true, (Fail, 5)),
+            (Route, Working, Change::Service, true, (Fail, 5)),
             (Network, Working, Change::OtherServices, true, (Warn, 10)),
             (Proxy, Working, Change::Service, true, (Warn, 10)),
         ] {
@@ -302,6 +295,7 @@ mod tests {
             ("traefik.http.routers.a.middlewares", "login@file"),
         ];
         let old = spec(&[], &[]);
+        let is_harmless = |old: &ServiceSpec, new: &ServiceSpec| obstacle(old, new).is_none();
         assert!(is_harmless(&old, &spec(&[("skep.domain.port", "81")], &[])));
         assert!(is_harmless(&spec(&login, &[]), &spec(&login, &[])));
         assert!(!is_harmless(&old, &spec(&[], &["data"])));

@@ -7,6 +7,7 @@ use skep_model::rights::Level;
 use skep_stack::{
     State,
     adoption::{Adoption, search},
+    consent::Harm,
     planner::Goal,
     retry::outlast,
     state, variables,
@@ -45,6 +46,9 @@ pub(crate) struct Rollback {
     /// Revision from `stack history` [default: the last successful revision before the current one]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
+    /// Roll back even if that changes skep.domain.password or skep.domain.allow, or brings an old password back
+    #[arg(long)]
+    allow_old_protection: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -140,7 +144,10 @@ impl Rollback {
         let release = Release {
             client: &client,
             stack: &stack,
-            goal: &Goal::Revision(self.to),
+            goal: &Goal::Revision {
+                number: self.to,
+                allowed: self.allow_old_protection.then_some(Harm::OldProtection),
+            },
             flags: &self.flags,
             files: None,
         };

@@ -151,7 +151,7 @@ impl Release<'_> {
         let is_limited = rights::check(client, stack, &planned.plan, &[])
             .await?
             .is_limited;
-        if let Goal::Revision(_) = self.goal {
+        if let Goal::Revision { .. } = self.goal {
             name_points(session, client, &planned).await?;
         }
         let accepted = std::mem::take(&mut planned.losses);

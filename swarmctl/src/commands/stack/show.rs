@@ -56,7 +56,7 @@ pub(super) async fn plan(
     } = planned;
     session.print_warnings(&plan.warnings)?;
     session.print_line(&format!("Stack {}, from {origin}", state.stack))?;
-    if let Goal::Revision(_) = goal {
+    if let Goal::Revision { .. } = goal {
         session.print_warnings(&[history::rollback_warning(state)])?;
     }
     let uploads = Vec::from_iter(
