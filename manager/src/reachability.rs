@@ -25,7 +25,7 @@ use prost::Message as _;
 use skep_model::reachability::TIMEOUT;
 use skep_proto::skep::node_call::Call;
 use skep_proto_internal::reachability::{
-    ListChecksRequest, ListChecksResponse, TaskInspection, reachability_server::Reachability,
+    ListChecksRequest, ListChecksResponse, reachability_server::Reachability,
 };
 use tokio::{
     sync::Semaphore,
@@ -38,6 +38,7 @@ use tracing::debug;
 use self::{
     history::History,
     targets::{Replica, Target, Targets},
+    verdict::Inspected,
     visit::Visitor,
 };
 use crate::{
@@ -157,13 +158,16 @@ async fn check_all(term: Arc<Term>, targets: Arc<Targets>, chosen: Vec<Arc<Targe
 }
 
 /// Leaves out the tasks whose nodes do not answer.
-async fn inspect_all(term: &Arc<Term>, target: &Target) -> Vec<TaskInspection> {
+async fn inspect_all(term: &Arc<Term>, target: &Target) -> Vec<Inspected> {
     let permits = with(term, |checks| checks.inspections.clone());
     let inspect = async |replica: &Replica| {
         let call = Call::InspectTask(target.inspection(replica)?.encode_to_vec().into());
         let _permit = permits.acquire().await;
         let found = timeout(TIMEOUT + TICK, term.ask(&replica.node_id, call)).await;
-        found.ok()?.ok()
+        Some(Inspected {
+            task: format!("{} on {}", replica.name, replica.node),
+            found: found.ok()?.ok()?,
+        })
     };
     let found = join_all(target.replicas.iter().map(inspect)).await;
     found.into_iter().flatten().collect()

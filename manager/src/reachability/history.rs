@@ -228,7 +228,10 @@ impl History {
             cause: failure
                 .map_or(Cause::None, |failure| failure.cause())
                 .into(),
-            problem: failure.map(ToString::to_string).unwrap_or_default(),
+            problem: match &entry.verdict {
+                Verdict::FailsPartly(failure, task) => format!("{failure} ({task})"),
+                _ => failure.map(ToString::to_string).unwrap_or_default(),
+            },
             remedy: failure
                 .map(|failure| failure.remedy(target))
                 .unwrap_or_default(),
@@ -237,7 +240,7 @@ impl History {
                 _ => 0,
             },
             nodes: nodes.into_iter().collect(),
-            is_partial: matches!(entry.verdict, Verdict::FailsPartly(_)),
+            is_partial: matches!(entry.verdict, Verdict::FailsPartly(..)),
             task_age_seconds: now
                 .saturating_since(target.replicas.first()?.running_since)
                 .as_secs(),

@@ -105,6 +105,7 @@ pub(super) struct Published {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
     pub id: String,
+    pub name: String,
     pub node_id: String,
     pub node: String,
     pub running_since: Time,
@@ -215,6 +216,7 @@ fn replicas(snapshot: &Snapshot, service: &Service, network: &str) -> Vec<Replic
         });
         Some(Replica {
             id: task.id.clone(),
+            name: task.names().short(),
             node_id: node.id.clone(),
             node: node::name(node).to_owned(),
             running_since: status

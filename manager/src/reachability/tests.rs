@@ -9,7 +9,7 @@ use super::{
     failure::Failure,
     history::History,
     targets::{Kind, Published, Replica, Request, Scheme, Target},
-    verdict::{Verdict, judge},
+    verdict::{Inspected, Verdict, judge},
     visit::{Visit, classify},
 };
 
@@ -44,27 +44,33 @@ fn target(kind: Kind) -> Target {
     }
 }
 
-fn found(reply: Reply, listeners: &str) -> TaskInspection {
+fn found(reply: Reply, listeners: &str) -> Inspected {
     let tcp_listeners = listeners.split_whitespace().map(str::to_owned).collect();
-    TaskInspection {
-        reply: reply.into(),
-        tcp_listeners,
-        ..Default::default()
+    Inspected {
+        task: String::new(),
+        found: TaskInspection {
+            reply: reply.into(),
+            tcp_listeners,
+            ..Default::default()
+        },
     }
 }
 
-fn answers(status: u32) -> TaskInspection {
-    TaskInspection {
-        reply: Reply::Http.into(),
-        status,
-        ..Default::default()
+fn answers(status: u32) -> Inspected {
+    Inspected {
+        task: format!("web.{status}"),
+        found: TaskInspection {
+            reply: Reply::Http.into(),
+            status,
+            ..Default::default()
+        },
     }
 }
 
 fn text(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Fails(failure) => failure.to_string(),
-        Verdict::FailsPartly(failure) => format!("partly: {failure}"),
+        Verdict::FailsPartly(failure, task) => format!("{task}: {failure}"),
         other => format!("{other:?}"),
     }
 }
@@ -138,7 +144,7 @@ fn an_error_of_the_proxy_gets_its_cause_from_the_task() {
         (
             Visit::Answer(200),
             vec![answers(500), answers(200)],
-            "partly: the application answers 500",
+            "web.500: the application answers 500",
         ),
     ] {
         assert_eq!(

@@ -15,6 +15,13 @@ use super::{
 /// The number of other ports that a message names.
 const MAX_OTHERS: usize = 5;
 
+/// The answer of a node about one task.
+pub(super) struct Inspected {
+    /// Such as `shop_web.2 on node1`.
+    pub task: String,
+    pub found: TaskInspection,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Neither the proxy nor a node could check it.
@@ -23,14 +30,14 @@ pub(super) enum Verdict {
     /// It has the status that the application has sent, if that is known.
     Works(Option<u16>),
     Fails(Failure),
-    /// Other tasks work.
-    FailsPartly(Failure),
+    /// It fails in the task with this name, and other tasks work.
+    FailsPartly(Failure, String),
 }
 
 impl Verdict {
     pub fn failure(&self) -> Option<&Failure> {
         match self {
-            Self::Fails(failure) | Self::FailsPartly(failure) => Some(failure),
+            Self::Fails(failure) | Self::FailsPartly(failure, _) => Some(failure),
             _ => None,
         }
     }
@@ -52,21 +59,18 @@ pub(super) fn is_conclusive(target: &Target, visit: &Visit) -> bool {
     }
 }
 
-pub(super) fn judge(
-    target: &Target,
-    visit: Option<&Visit>,
-    inspections: &[TaskInspection],
-) -> Verdict {
-    let results = inspections.iter().map(|found| of_task(target, found));
-    let (working, failing): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
-    let of_tasks = match (
-        working.into_iter().flatten().next(),
-        failing.into_iter().find_map(Result::err),
-    ) {
+pub(super) fn judge(target: &Target, visit: Option<&Visit>, inspections: &[Inspected]) -> Verdict {
+    let working = inspections
+        .iter()
+        .find_map(|inspected| of_task(target, &inspected.found).ok());
+    let failing = inspections
+        .iter()
+        .find_map(|inspected| Some((of_task(target, &inspected.found).err()?, &inspected.task)));
+    let of_tasks = match (working, failing) {
         (None, None) => Verdict::Unknown,
         (Some(status), None) => Verdict::Works(status),
-        (None, Some(failure)) => Verdict::Fails(failure),
-        (Some(_), Some(failure)) => Verdict::FailsPartly(failure),
+        (None, Some((failure, _))) => Verdict::Fails(failure),
+        (Some(_), Some((failure, task))) => Verdict::FailsPartly(failure, task.clone()),
     };
     let Some((visit, request)) = visit.zip(target.request()) else {
         return of_tasks;
@@ -76,7 +80,7 @@ pub(super) fn judge(
         (Visit::NoProxy, _) => Failure::Proxy,
         (Visit::NoRoute, _) => dropped(404),
         (Visit::Loop, _) => Failure::Loop,
-        (_, partial @ Verdict::FailsPartly(_)) => return partial,
+        (_, partial @ Verdict::FailsPartly(..)) => return partial,
         // A visitor is served, although a request from the node is not.
         (Visit::Answer(status), _) if is_conclusive(target, visit) => {
             return Verdict::Works(Some(*status));
