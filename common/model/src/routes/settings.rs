@@ -5,8 +5,8 @@ use skep_proto::v1::ServiceSpec;
 use crate::{
     https::{self, Domain},
     labels::{
-        self, DOMAIN, DOMAIN_ALLOW, DOMAIN_EXCEPT, DOMAIN_PASSWORD, DOMAIN_PORT, DOMAIN_PROTOCOL,
-        DOMAIN_REDIRECT, Owner,
+        self, CHECK, DOMAIN, DOMAIN_ALLOW, DOMAIN_EXCEPT, DOMAIN_PASSWORD, DOMAIN_PORT,
+        DOMAIN_PROTOCOL, DOMAIN_REDIRECT, Owner,
         scoped::{Allow, Password, Scope, Scoped},
     },
     service::container,
@@ -153,6 +153,12 @@ pub fn mistake(spec: &ServiceSpec) -> Option<String> {
     );
     let redirects = DOMAIN_REDIRECT.get(labels).unwrap_or_default();
     let mut scopes = ports.scopes().chain(schemes.scopes());
+    let checks = CHECK.get(labels).unwrap_or_default();
+    let is_requested = |scope: &Scope| {
+        !proxies::hosts(spec).is_empty()
+            || addresses.iter().any(|own| scope.covers(&own.into()))
+            || scope.domain.iter().any(|domain| redirects.contains(domain))
+    };
     let is_served = |domain: &&Domain| addresses.iter().any(|own| own.domain == **domain);
     if let Err(why) = Guards::of(spec) {
         Some(why)
@@ -161,6 +167,17 @@ pub fn mistake(spec: &ServiceSpec) -> Option<String> {
     }) {
         Some(format!(
             "the port or the protocol for {scope} has no effect; add that address to {DOMAIN}"
+        ))
+    } else if let Some((scope, _)) = checks.iter().find(|(scope, path)| {
+        (path.0.is_some() || **scope != Scope::default()) && !is_requested(scope)
+    }) {
+        let place = if *scope == Scope::default() {
+            String::new()
+        } else {
+            format!(" for {scope}")
+        };
+        Some(format!(
+            "the label {CHECK}{place} has no effect; add that address to {DOMAIN}, or remove the label"
         ))
     } else if let Some(domain) = redirects.iter().find(is_served) {
         Some(format!(

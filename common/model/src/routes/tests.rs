@@ -283,6 +283,26 @@ fn a_second_service_inherits_the_protection_of_its_path() {
 }
 
 #[test]
+fn a_check_for_no_address_is_refused() {
+    for (labels, is_valid) in [
+        ("skep.check=off", true),
+        ("skep.check=/up", false),
+        (
+            "skep.domain=a.example/api|skep.check=/api/up for /api",
+            true,
+        ),
+        ("skep.domain=a.example|skep.check=/up for /api", false),
+        ("skep.domain=a.example|skep.check=off for b.example", false),
+    ] {
+        assert_eq!(
+            settings::mistake(&spec("shop_web", labels)).is_none(),
+            is_valid,
+            "{labels}"
+        );
+    }
+}
+
+#[test]
 fn each_address_has_one_check_that_stays_in_the_cluster() {
     let (admin, outside) = (
         format!(".routers.r.rule={ADMIN}"),
