@@ -20,6 +20,25 @@ def proxy(programs: Path) -> Iterator[Proxy]:
         yield proxy
 
 
+def test_a_path_from_docker_stack_deploy_inherits_its_password(proxy: Proxy) -> None:
+    proxy.manager.run("echo bee:honey | swarmctl secret create blog_staff --label com.docker.stack.namespace=blog -")
+
+    def service(*labels: str) -> dict[str, object]:
+        common = {"image": PROBE_IMAGE, "networks": ["skep-https"]}
+        return common | {"deploy": {"labels": [*labels, "skep.domain.port=7000", "skep.check=off"]}}
+
+    services = {
+        "web": service("skep.domain=blog.example", "skep.domain.password=blog_staff"),
+        "api": service("skep.domain=blog.example/api"),
+    }
+    proxy.deploy("blog", services, {"skep-https": {"external": True}})
+    proxy.tasks("blog_api")
+    wait("the route", lambda: lines_with(proxy.ctl("https status"), "blog.example/api", "password"))
+    proxy.expect({"blog": 401, "blog/api": 401})
+    assert proxy.findings("blog_api serves blog.example/api without the label")
+    proxy.remove("blog")
+
+
 def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> None:
     labels = [
         "middlewares.office.ipallowlist.sourcerange=192.0.2.0/24",

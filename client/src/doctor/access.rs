@@ -1,5 +1,7 @@
 //! Checks protected routes, and what stacks use of each other.
 
+use std::collections::BTreeSet;
+
 use skep_model::{
     cluster_image,
     labels::STACK,
@@ -21,6 +23,16 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     if !facts.sites.is_empty() {
         let table = Table::of_services(facts.services.iter(), &());
         findings.extend(table.faults().map(|(route, fault)| closed(route, fault)));
+        let stacks = BTreeSet::from_iter(
+            specs
+                .iter()
+                .filter_map(|spec| spec.annotations().labels.get(STACK)),
+        );
+        findings.extend(
+            stacks
+                .into_iter()
+                .filter_map(|stack| inherited(&table, stack)),
+        );
     }
     findings.extend(Bypass::find(&specs).iter().map(bypassed));
     let middlewares = Middlewares::of(specs.iter().copied());
@@ -59,6 +71,16 @@ fn closed(route: &Route<'_>, fault: &Fault) -> Diagnosis {
         consequence: consequence.to_owned(),
         remedy: fault.remedy(),
     }
+}
+
+fn inherited(table: &Table<'_>, stack: &str) -> Option<Diagnosis> {
+    Some(Diagnosis {
+        severity: Severity::Warning,
+        topic: Kind::Bypass.of(stack).affecting([stack.to_owned()]),
+        problem: table.gaps(stack).pop_first()?,
+        consequence: "The path has only inherited its protection. It is open as soon as the service of its domain is removed.".to_owned(),
+        remedy: "add the label, and deploy the stack again".to_owned(),
+    })
 }
 
 fn bypassed(bypass: &Bypass) -> Diagnosis {

@@ -31,7 +31,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             topic: Kind::Proxy.of(""),
             severity: Severity::Warning,
             problem: "the proxy for HTTPS does not publish port 443 yet".to_owned(),
-            consequence: "The domains work only while your own proxy serves them.".to_owned(),
+            consequence: "The domains work only while your own proxy serves them, and their passwords and allow-lists do not apply.".to_owned(),
             remedy: "move the ports to the cluster's proxy: swarmctl https switch".to_owned(),
         });
     }

@@ -84,7 +84,7 @@ kinds! {
     BackupLate = "backup-late", "volumes", 0, "Backups are late.";
     Receiver = "receiver", "notify", 0, "A receiver does not get its notifications.";
     NoNotifier = "no-notifier", "notify", 3600, "A manager would send no notifications as the leader.";
-    Bypass = "bypass", "https", 40, "A published port bypasses the password or allow-list of a Traefik router.";
+    Bypass = "bypass", "https", 40, "A published port bypasses a password or an allow-list, or a path has only inherited one.";
     ClosedRoute = "closed-route", "https", 40, "The protection of a Traefik router cannot work, so its route is closed.";
     Isolation = "isolation", "services", 40, "A stack reaches a middleware, an image or the tasks of another stack.";
     Primary = "primary", "volumes", 40, "The copy of a volume that tasks use is missing, differs from its record, or is older than its standby.";

@@ -127,6 +127,14 @@ pub(super) async fn run(session: &mut Session<'_>, client: &Client) -> Result<()
     let proxy = services
         .iter()
         .filter(|service| is_proxy(service.spec().annotations()));
+    if proxy
+        .clone()
+        .any(|proxy| !https::publishes(proxy.spec(), 443))
+    {
+        session.print_warnings(&[
+            "the proxy does not have port 443, so neither these routes nor their protection apply; run `swarmctl https switch`".to_owned(),
+        ])?;
+    }
     let request = ListServiceStatusesRequest {
         services: proxy.map(|service| service.id.clone()).collect(),
     };
@@ -172,7 +180,7 @@ fn place(name: &str, url: &str, port: Option<NonZeroU16>, checks: &[AddressCheck
     let result = check.map(|check| match (check.state(), check.status) {
         (State::Up, 0) => "it accepts requests".to_owned(),
         (State::Up, status) => format!("it answers {status}"),
-        _ => "it does not work yet".to_owned(),
+        _ => "it does not work".to_owned(),
     });
     let details = Vec::from_iter(
         port.map(|port| format!("on port {port} of the container"))
