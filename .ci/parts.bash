@@ -124,7 +124,7 @@ part_engine-networks() {
 
 # The slow end-to-end tests by subject. The part `faults` has those of all other modules.
 compose_tests=(test_{apps,compose,daily,programs}.py)
-https_tests=(test_{domain_certificates,domains,https,protected_sites,tour}.py)
+https_tests=(test_{checks,domain_certificates,domains,https,protected_sites,switch,tour}.py)
 data_tests=(test_{data,data_walk,restic,standby_faults}.py)
 slow() {
     build_optimised
@@ -138,7 +138,7 @@ part_compose() {
     slow "${compose_tests[@]}"
 }
 
-part full https "domains, certificates and the first tour" '*https*' 'common/model/src/routes*' examples/shop "${https_tests[@]/#/tests/bed/}"
+part full https "domains, certificates and the first tour" '*reachability*' '*https*' 'common/model/src/routes*' examples/shop "${https_tests[@]/#/tests/bed/}"
 part_https() { slow "${https_tests[@]}"; }
 
 part full data "faults of standbys, a random walk of data commands, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs

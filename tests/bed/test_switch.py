@@ -1,11 +1,14 @@
 """`https switch` moves the ports from the user's own nginx to the cluster's proxy, while a visitor keeps asking."""
 
+import http.client
 import ssl
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from authority import Authority, start_names
+from cluster import Node
 from proxy import Proxy, mirror
 from registry import HERE
 from servers import REGISTRY, Bed
@@ -26,23 +29,28 @@ http {
 
 
 class Visitor:
-    """Checks certificates, and adds up the time in which its requests fail."""
+    """Checks certificates, and adds up the gaps between two answers in which a request has failed."""
 
     def __init__(self, proxy: Proxy) -> None:
         self.proxy, self.last, self.name, self.lost = proxy, time.monotonic(), "", 0.0
+        self.has_failed, self.lock = False, threading.Lock()
 
     def visit(self) -> None:
         try:
-            self.name = self.proxy.ask("shop").facts["name"]
-        except (OSError, AssertionError):
-            self.lost += time.monotonic() - self.last
-        self.last = time.monotonic()
+            name = self.proxy.ask("shop").facts["name"]
+        except (OSError, AssertionError, http.client.HTTPException):
+            self.has_failed = True
+            return
+        with self.lock:
+            self.lost += time.monotonic() - self.last if self.has_failed else 0
+            self.name, self.last, self.has_failed = name, time.monotonic(), False
 
 
-@pytest.mark.parametrize("old", ["service", "host"])
+@pytest.mark.parametrize("old", ["service", "host", pytest.param("global", marks=pytest.mark.slow)])
 def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) -> None:
-    proxy = Proxy(bed).start()
-    node = proxy.manager
+    proxy = Proxy(bed)
+    proxy.nodes += [Node(bed, number, kind).boot() for number, kind in [(2, "docker"), (3, "oci")] if old == "global"]
+    node = proxy.start(managers=len(proxy.nodes)).manager
     start_names(bed, node.address)
     authority = Authority(bed)
     create = "openssl req -x509 -nodes -subj /CN=old -addext subjectAltName=DNS:shop.example"
@@ -55,18 +63,24 @@ def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) 
     else:
         files = {name: {"file": f"/run/{name}"} for name in ("old.conf", "old.pem")}
         service = {"image": f"{REGISTRY}/nginx:1.28-alpine", "command": [*nginx.split(), "-g", "daemon off;"]}
-        more = {"ports": ["80:80", "443:443"], "configs": [{"source": it, "target": f"/run/{it}"} for it in files]}
+        more: dict[str, object] = {"ports": ["80:80", "443:443"]}
+        if old == "global":
+            ports = [{"target": number, "published": number, "mode": "host"} for number in (80, 443)]
+            more = {"ports": ports, "deploy": {"mode": "global"}}
+        more["configs"] = [{"source": name, "target": f"/run/{name}"} for name in files]
         proxy.release("edge", {"nginx": service | more}, configs=files)
     wait("the old proxy", lambda: proxy.get("shop") == 200)
 
     visitor = Visitor(proxy)
-    with Load(visitor.visit) as load, ThreadPoolExecutor() as pool:
+    # A request that hangs must not hide the answers to others.
+    with Load(*[visitor.visit] * 3, pause=0.06) as load, ThreadPoolExecutor() as pool:
         proxy.ctl(f"https enable {authority.flags}")
         with pytest.raises(ChildProcessError, match="no service has a domain"):
             proxy.ctl("https switch")
         output = proxy.release("shop", {"web": mirror("skep.domain=shop.example", environment={"NAME": "new"})})
         assert "swarmctl https switch" in output, output
         assert old == "host" or proxy.findings("the proxy for HTTPS does not publish port 443 yet")
+        assert old == "host" or "nor their protection apply" in proxy.ctl("https status")
         assert (visitor.name, visitor.lost, authority.orders()) == ("old", 0, 0)
 
         switch = pool.submit(node.run, "swarmctl https switch > /run/switch.log 2>&1", seconds=180)

@@ -16,8 +16,10 @@ use skep_model::{
 use skep_proto::{
     skep::HttpsSettings,
     v1::{
-        ListNodesRequest, Node, NodeRole, PortConfig, Service, UpdateServiceRequest,
-        node_spec::Availability, node_status::State as NodeState, port_config::Protocol,
+        ListNodesRequest, Node, NodeRole, PortConfig, Service, ServiceSpec, UpdateServiceRequest,
+        node_spec::Availability,
+        node_status::State as NodeState,
+        port_config::{Protocol, PublishMode},
     },
 };
 use skep_proto_internal::preflight::{CheckServiceRequest, preflight_client::PreflightClient};
@@ -72,14 +74,32 @@ async fn find_proxy(client: &Client) -> Result<Service, Error> {
     found.ok_or_else(|| Error::Https(https::NOT_ENABLED.to_owned()))
 }
 
-async fn change_ports(
+fn ports(spec: &mut ServiceSpec) -> &mut Vec<PortConfig> {
+    &mut spec.endpoint.get_or_insert_default().ports
+}
+
+/// Whether the tasks of a service hold one of these ports on their nodes.
+fn has_host_port(spec: &ServiceSpec, numbers: &[u32]) -> bool {
+    let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    ports.any(|port| is_among(port, numbers) && port.publish_mode() == PublishMode::Host)
+}
+
+fn release(spec: &mut ServiceSpec, numbers: &[u32]) {
+    // With a rolling update, the first nodes would have no proxy until the last one has freed the port.
+    if has_host_port(spec, numbers) {
+        spec.update.get_or_insert_default().parallelism = 0;
+    }
+    ports(spec).retain(|port| !is_among(port, numbers));
+}
+
+async fn update(
     client: &Client,
     service: Service,
-    change: impl Fn(&mut Vec<PortConfig>),
+    change: impl Fn(&mut ServiceSpec),
 ) -> Result<Service, Error> {
     let request = |service: Service| {
         let mut spec = service.spec().clone();
-        change(&mut spec.endpoint.get_or_insert_default().ports);
+        change(&mut spec);
         ready(Ok::<_, Error>(UpdateServiceRequest {
             service_version: service.meta().version,
             service_id: service.id,
@@ -107,8 +127,8 @@ async fn active_managers(client: &Client) -> Result<Vec<Node>, Error> {
     Ok(nodes)
 }
 
-/// Returns the names of the active managers if a process listens on one of these ports on each of them now.
-async fn hosts_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, Error> {
+/// Returns the names of the active managers on which any process listens on one of these ports now.
+async fn hosts_with(client: &Client, numbers: &[u32]) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for manager in &active_managers(client).await? {
         let request = CheckServiceRequest {
@@ -120,12 +140,11 @@ async fn hosts_with(client: &Client, numbers: &[u32]) -> Result<Option<String>, 
         let found = PreflightClient::new(client.channel())
             .check_service(request)
             .await?;
-        if found.into_inner().taken_ports.is_empty() {
-            return Ok(None);
+        if !found.into_inner().taken_ports.is_empty() {
+            names.push(node::name(manager).to_owned());
         }
-        names.push(node::name(manager).to_owned());
     }
-    Ok(Some(names.join(", ")))
+    Ok(names)
 }
 
 fn lacks_certificate(site: &&Site) -> bool {
@@ -149,10 +168,7 @@ impl Switch {
         }
         // A node takes a port that it has seen in use only after a pause, in case the process is restarting.
         if publishes(&stored, &missing) {
-            let updated = change_ports(client, stored, |ports| {
-                ports.retain(|port| !is_among(port, &missing))
-            })
-            .await?;
+            let updated = update(client, stored, |spec| release(spec, &missing)).await?;
             QUIET.wait(session, client, &updated, false).await?;
         }
         if missing.contains(&443)
@@ -220,22 +236,26 @@ async fn take(session: &mut Session<'_>, client: &Client, numbers: &[u32]) -> Re
                 "Removing port {list} from {}.",
                 service.spec().annotations().name
             ))?;
-            let remove =
-                |ports: &mut Vec<PortConfig>| ports.retain(|port| !is_among(port, numbers));
-            changed.push(change_ports(client, service.clone(), remove).await?);
+            changed.push(update(client, service.clone(), |spec| release(spec, numbers)).await?);
         }
-        await_free(session, client, numbers, &list, owners.is_empty()).await?;
+        // A node keeps a port of the routing mesh for the next service.
+        if owners.is_empty()
+            || owners
+                .iter()
+                .any(|service| has_host_port(service.spec(), numbers))
+        {
+            await_free(session, client, numbers, &list, owners.is_empty()).await?;
+        }
         let add =
-            |ports: &mut Vec<PortConfig>| ports.extend(numbers.iter().copied().map(proxy::port));
-        let updated = change_ports(client, find_proxy(client).await?, add).await?;
+            |spec: &mut ServiceSpec| ports(spec).extend(numbers.iter().copied().map(proxy::port));
+        let updated = update(client, find_proxy(client).await?, add).await?;
         QUIET.wait(session, client, &updated, false).await
     };
     let result = moved.await;
     for (old, service) in owners.iter().zip(changed).filter(|_| result.is_err()) {
-        let ports = old.spec().endpoint.clone().unwrap_or_default().ports;
         let name = &old.spec().annotations().name;
         session.print_warnings(&[
-            match change_ports(client, service, |now| now.clone_from(&ports)).await {
+            match update(client, service, |spec| spec.clone_from(old.spec())).await {
                 Ok(_) => format!("{name} has port {list} again"),
                 Err(error) => format!("cannot give port {list} back to {name}: {error}"),
             },
@@ -253,8 +273,11 @@ async fn await_free(
     mut asks: bool,
 ) -> Result<(), Error> {
     let deadline = Instant::now() + if asks { FREE_TIMEOUT } else { STOP_TIMEOUT };
-    while let Some(hosts) = hosts_with(client, numbers).await? {
-        if Instant::now() > deadline {
+    loop {
+        let hosts = hosts_with(client, numbers).await?.join(", ");
+        if hosts.is_empty() {
+            return Ok(());
+        } else if Instant::now() > deadline {
             return Err(Error::Https(format!(
                 "a process on {hosts} still uses port {list}; stop it, and repeat the command"
             )));
@@ -271,7 +294,6 @@ async fn await_free(
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 async fn await_certificates(session: &mut Session<'_>, client: &Client) -> Result<(), Error> {
