@@ -7,7 +7,7 @@ use skep_model::{
 };
 use skep_proto_internal::reachability::address_check::Cause;
 
-use super::targets::Target;
+use super::targets::{Mistake, Target};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Failure {
@@ -31,8 +31,8 @@ pub(super) enum Failure {
     Status(u16),
     #[error("the application redirects each request to itself")]
     Loop,
-    #[error("{problem}")]
-    Labels { problem: String, remedy: String },
+    #[error("{}", .0.problem)]
+    Labels(Mistake),
     #[error("the proxy has refused its route, and answers {0}")]
     Dropped(u16),
     #[error("a middleware of the proxy fails with 500, although the task answers")]
@@ -61,7 +61,7 @@ impl Failure {
             | Self::OtherProtocol(_)
             | Self::Loop => Cause::Setting,
             Self::Closed | Self::Timeout | Self::Status(_) | Self::Middleware => Cause::Application,
-            Self::Labels { .. } | Self::Dropped(_) => Cause::Route,
+            Self::Labels(_) | Self::Dropped(_) => Cause::Route,
             Self::Unreachable => Cause::Network,
             Self::Proxy => Cause::Proxy,
         }
@@ -83,7 +83,7 @@ impl Failure {
             (Self::Loop, _) => {
                 "let the application trust the header X-Forwarded-Proto, or turn off its own redirect to HTTPS".to_owned()
             }
-            (Self::Labels { remedy, .. }, _) => remedy.clone(),
+            (Self::Labels(mistake), _) => mistake.remedy.clone(),
             (Self::Dropped(_) | Self::Middleware, _) => {
                 format!("correct the label that the proxy's log names (swarmctl service logs {PROXY})")
             }

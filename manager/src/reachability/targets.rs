@@ -25,7 +25,7 @@ use skep_proto::v1::{
 use skep_proto_internal::reachability::{InspectTaskCall, PageRequest};
 use skep_store::{By, Snapshot, Task};
 
-use super::{failure::Failure, listened};
+use super::listened;
 
 /// The number of tasks that are inspected for one address.
 const MAX_REPLICAS: usize = 5;
@@ -80,7 +80,14 @@ pub(super) struct Request {
     /// Whether the path must exist. Many APIs have no page at their root.
     pub must_exist: bool,
     /// The mistake in the labels of the route.
-    pub fault: Option<Failure>,
+    pub fault: Option<Mistake>,
+}
+
+/// A fault of a route, in words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mistake {
+    pub problem: String,
+    pub remedy: String,
 }
 
 /// The protocol between the proxy and the tasks.
@@ -264,7 +271,7 @@ fn of_page(snapshot: &Snapshot, page: &Page<'_, '_>) -> Option<Target> {
         is_routed: page.is_routed,
         is_protected: page.is_protected,
         must_exist: page.has_chosen_path && is_path_known && member.is_some(),
-        fault: route.fault.as_ref().map(|fault| Failure::Labels {
+        fault: route.fault.as_ref().map(|fault| Mistake {
             problem: route.problem(fault),
             remedy: fault.remedy(),
         }),

@@ -75,7 +75,12 @@ pub(super) fn judge(target: &Target, visit: Option<&Visit>, inspections: &[Inspe
     let Some((visit, request)) = visit.zip(target.request()) else {
         return of_tasks;
     };
-    let dropped = |status| request.fault.clone().unwrap_or(Failure::Dropped(status));
+    let dropped = |status| {
+        request
+            .fault
+            .clone()
+            .map_or(Failure::Dropped(status), Failure::Labels)
+    };
     Verdict::Fails(match (visit, of_tasks) {
         (Visit::NoProxy, _) => Failure::Proxy,
         (Visit::NoRoute, _) => dropped(404),

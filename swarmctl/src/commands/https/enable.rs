@@ -27,8 +27,7 @@ use tonic::{Code, transport::Uri};
 use super::{
     certificates::read_pem,
     private::{PrivateFlags, advice},
-    proxy,
-    switch::publishes,
+    proxy::{self, is_proxy, publishes},
     trusted::{self, Trusted},
 };
 use crate::{
@@ -111,10 +110,6 @@ fn contact_warning(settings: &HttpsSettings) -> Option<String> {
             "Let's Encrypt refuses the address {email}, so the cluster orders without a contact"
         )
     })
-}
-
-pub(super) fn is_proxy(service: &Service) -> bool {
-    https::is_proxy(service.spec().annotations())
 }
 
 fn is_in(service: &Service, network_id: &str) -> bool {

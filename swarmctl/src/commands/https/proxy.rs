@@ -2,15 +2,16 @@
 
 use ipnet::Ipv4Net;
 use skep_model::{
-    https::{DIRECTORY, PROXY},
+    https::{self, DIRECTORY, PROXY},
     routes::proxy::CONSTRAINT,
 };
 use skep_proto::{
     Duration,
     v1::{
         ContainerSpec, Driver, GlobalService, HealthConfig, IpamConfig, IpamOptions, Mount,
-        NetworkAttachmentConfig, NetworkSpec, PortConfig, ServiceSpec, UpdateConfig,
+        NetworkAttachmentConfig, NetworkSpec, PortConfig, Service, ServiceSpec, UpdateConfig,
         mount::{BindOptions, Type},
+        port_config::Protocol,
         service_spec::Mode,
         task_spec::Runtime,
         update_config::{FailureAction, UpdateOrder},
@@ -82,6 +83,24 @@ pub(super) fn network(subnet: Option<Ipv4Net>) -> NetworkSpec {
     };
     PROXY.clone_into(&mut spec.annotations_mut().name);
     spec
+}
+
+pub(super) fn is_proxy(service: &Service) -> bool {
+    https::is_proxy(service.spec().annotations())
+}
+
+pub(super) fn is_among(port: &PortConfig, numbers: &[u32]) -> bool {
+    port.protocol() == Protocol::Tcp && numbers.contains(&port.published_port)
+}
+
+/// Whether a service publishes one of these TCP ports.
+pub(super) fn publishes(service: &Service, numbers: &[u32]) -> bool {
+    let mut ports = service
+        .spec()
+        .endpoint
+        .iter()
+        .flat_map(|endpoint| &endpoint.ports);
+    ports.any(|port| is_among(port, numbers))
 }
 
 pub(super) fn port(number: u32) -> PortConfig {

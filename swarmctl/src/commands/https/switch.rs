@@ -17,16 +17,17 @@ use skep_proto::{
     skep::HttpsSettings,
     v1::{
         ListNodesRequest, Node, NodeRole, PortConfig, Service, ServiceSpec, UpdateServiceRequest,
-        node_spec::Availability,
-        node_status::State as NodeState,
-        port_config::{Protocol, PublishMode},
+        node_spec::Availability, node_status::State as NodeState, port_config::PublishMode,
     },
 };
 use skep_proto_internal::preflight::{CheckServiceRequest, preflight_client::PreflightClient};
 use skep_stack::state::all_services;
 use tokio::time::{Instant, sleep};
 
-use super::{enable::is_proxy, proxy, status::warning};
+use super::{
+    proxy::{self, is_among, is_proxy, publishes},
+    status::warning,
+};
 use crate::{
     Error,
     commands::{Session, service::WaitFlags},
@@ -53,20 +54,6 @@ pub(crate) struct Switch {
     /// Switch even if a domain has no certificate, or its service does not answer
     #[arg(long)]
     force: bool,
-}
-
-fn is_among(port: &PortConfig, numbers: &[u32]) -> bool {
-    port.protocol() == Protocol::Tcp && numbers.contains(&port.published_port)
-}
-
-/// Whether a service publishes one of these TCP ports.
-pub(super) fn publishes(service: &Service, numbers: &[u32]) -> bool {
-    let mut ports = service
-        .spec()
-        .endpoint
-        .iter()
-        .flat_map(|endpoint| &endpoint.ports);
-    ports.any(|port| is_among(port, numbers))
 }
 
 async fn find_proxy(client: &Client) -> Result<Service, Error> {
