@@ -92,7 +92,8 @@ def test_a_deploy_reports_what_a_visitor_gets(sites: Sites) -> None:
             assert output.endswith("exit 4") and sites.get("shop") == 200, output
 
     def stateful() -> None:
-        data = {"volumes": ["data:/data"], "deploy": {"update_config": {"failure_action": "rollback"}}}
+        rollback = {"update_config": {"failure_action": "rollback"}}
+        data: dict[str, Any] = {"volumes": ["data:/data"], "deploy": rollback}
         sites.ship("wiki", ports=["8100:8000"], healthcheck=HEALTHY, **data)
         output = sites.ship("wiki", check=False, ports=["8100:8000"], **data, **moved)
         assert "port 8100/tcp fails: nothing listens on 8000; the task listens on 3000" in output, output
@@ -106,7 +107,7 @@ def test_a_deploy_reports_what_a_visitor_gets(sites: Sites) -> None:
         assert "nothing listens on 3001; the task listens on 8000" in sites.ship("typo", ports=["8101:3001"])
         assert "it answers 404" in sites.ship("api", domain("api"), environment={"FAULT": "missing"})
         assert "it answers 200" in sites.ship("api", domain("api"), environment={"DELAY": "20"})
-        broken = {"environment": {"FAULT": "error"}}
+        broken: dict[str, Any] = {"environment": {"FAULT": "error"}}
         assert "it answers 200" in sites.ship("api", domain("api"), "skep.check=/healthz", **broken)
         assert "it answers" not in sites.ship("api", domain("api"), "skep.check=off", **broken)
 
