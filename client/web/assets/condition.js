@@ -75,7 +75,7 @@ export function applications() {
 export function troubles({ parts }) {
   return parts.flatMap(({ service, state, running, wanted, cause, isFailing }) => {
     const say = (tone, text, reason) => ({ service, tone, text: `${shortName(service)} ${text}${reason ? `: ${reason}` : ""}` });
-    if (isFailing) return say(TONES[state], state === "starting" ? "is starting" : "runs, but does not work", cause);
+    if (isFailing) return say(TONES[state], { starting: "is starting", reduced: "works only in part" }[state] ?? "runs, but does not work", cause);
     if (state === "down") return say("bad", "does not run", cause);
     if (state === "job" && cause) return say("wait", "has failed", cause);
     if (/paused/.test(service.update?.state)) return say("wait", `runs ${running} of ${wanted} tasks, and its update is paused`, service.update.message);
