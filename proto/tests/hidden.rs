@@ -24,7 +24,7 @@ const WORDS: [&str; 7] = [
 ];
 
 /// The exceptions: fields with public data, although their name contains one of the words.
-const OPEN: [&str; 16] = [
+const OPEN: [&str; 17] = [
     "docker.swarmkit.v1.AcceptancePolicy.RoleAdmissionPolicy.Secret.alg",
     "docker.swarmkit.v1.ConfigSpec.data",
     "docker.swarmkit.v1.EncryptionKey.subsystem",
@@ -37,6 +37,7 @@ const OPEN: [&str; 16] = [
     "skep.v1.AuditEntry.key",
     "skep.v1.DataTransfer.source",
     "skep.v1.DataTransfer.volume",
+    "skep.v1.ListenedPorts.keys",
     "skep.v1.OverlayNode.public_key",
     "skep.v1.StackLock.token",
     "skep.v1.User.key",
