@@ -6,7 +6,7 @@
 //!
 //! # Rules
 //! - A check connects only to the cluster's own nodes, and has no credentials.
-//! - Nothing connects to a published port. Servers such as sshd ban clients that only connect.
+//! - The check of a published port opens no connection. Servers such as sshd ban clients that only connect.
 //! - The results stay in memory. The store has only the ports on which a task has ever listened.
 
 mod failure;

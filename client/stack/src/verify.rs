@@ -105,7 +105,7 @@ pub(crate) async fn run(
             break (with(Decision::Warn), with(Decision::Fail));
         }
         waiting.dedup_by_key(|check| check.service.clone());
-        // The proxy needs a moment for a new route.
+        // The first rounds show nothing, because the proxy needs a moment for a new route.
         for check in waiting.iter().filter(|_| pause == MAX_PAUSE) {
             let text = format!("waiting for {}: {}", check.address, check.problem);
             if shown.insert(check.service.clone(), text.clone()).as_ref() != Some(&text) {
