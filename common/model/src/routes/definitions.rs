@@ -143,9 +143,17 @@ impl<'a> Definitions<'a> {
             ] => {}
             ["traefik", _, "services", _, option]
                 if FILE_ONLY.iter().any(|start| option.starts_with(start)) => {}
-            ["traefik", protocol, kinds, name, option]
-                if let Some(key) = Key::parse(protocol, kinds, name) =>
-            {
+            [
+                "traefik",
+                protocol @ ("http" | "tcp" | "udp"),
+                kinds,
+                name,
+                option,
+            ] => {
+                let Some(key) = Key::parse(protocol, kinds, name) else {
+                    self.fault.get_or_insert(rejected(Rejection::Unknown));
+                    return;
+                };
                 let (section, object) = (
                     format!("{protocol}.{kinds}"),
                     self.objects.entry(key).or_default(),

@@ -94,7 +94,12 @@ impl<'a> Options<'a> {
             value: Type::Text,
             since: 0,
         };
-        let (known, kept) = match lower.rsplit_once('.') {
+        // The last part of an option such as `headers.customrequestheaders.NAME` is the key of a map.
+        let map_entry = lower
+            .rsplit_once('.')
+            .filter(|(_, name)| !name.contains('['))
+            .and_then(|(map, _)| Some((find(&format!("{map}.*"))?, map.len())));
+        let (known, kept) = match map_entry {
             // Skep orders the certificates, so these options only turn TLS on.
             _ if find("tls").is_some()
                 && (lower == "tls.certresolver" || lower.starts_with("tls.domains[")) =>
@@ -105,13 +110,8 @@ impl<'a> Options<'a> {
             _ if section == "http.middlewares" && lower.starts_with("plugin.") => {
                 (text, "plugin.".len())
             }
-            Some((map, name))
-                if !name.contains('[')
-                    && let Some(known) = find(&format!("{map}.*")) =>
-            {
-                (known, map.len())
-            }
-            _ => (find(&lower).ok_or(Rejection::Unknown)?, key.len()),
+            Some(entry) => entry,
+            None => (find(&lower).ok_or(Rejection::Unknown)?, key.len()),
         };
         if known.since > minor {
             return Err(Rejection::TooNew(known.since));
