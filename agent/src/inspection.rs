@@ -3,36 +3,26 @@
 //! Only the status of an answer leaves the node. So a check shows nothing that a password protects.
 
 use std::{
-    io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
+    io::{self, ErrorKind, Read as _, Write as _},
     net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream},
     time::Instant,
 };
 
-use procfs_core::{
-    ExplicitSystemInfo, FromReadSI as _,
-    net::{TcpNetEntries, UdpNetEntries},
-};
 use skep_model::{
     https::Domain,
     labels::scoped::CheckPath,
     reachability::{TIMEOUT, USER_AGENT},
 };
+use skep_network::bridge::Protocol;
 use skep_proto_internal::reachability::{
     InspectTaskCall, PageRequest, TaskInspection, task_inspection::Reply,
 };
 use tonic::Status;
 
-use crate::{
-    access::in_network,
-    executor::entrance::{MainProcess, NOT_RUNNING},
-    worker,
-};
+use crate::{access::in_network, executor::entrance::NOT_RUNNING, worker};
 
-/// The number of sockets that are read from each table of the kernel.
-const MAX_SOCKETS: usize = 500;
-/// The states in those tables of a TCP socket that listens, and of a UDP socket without a peer.
-const LISTEN: &str = "0A";
-const UNCONNECTED: &str = "07";
+/// The number of listening sockets that are reported for each protocol.
+const MAX_SOCKETS: usize = 1000;
 /// The DNS server of a container listens in its namespace.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The length of `HTTP/1.1 200`.
@@ -58,14 +48,14 @@ pub(crate) async fn inspect(
             "the task has the sockets of its host",
         ));
     }
-    in_network(process.clone(), move || {
+    in_network(process, move || {
         let mut found = match &call.request {
             Some(request) => ask(request)?,
             None => TaskInspection::default(),
         };
         if found.reply() != Reply::Http || found.status >= 400 {
             (found.tcp_listeners, found.udp_listeners) =
-                (tcp_listeners(&process)?, udp_listeners(&process)?);
+                (listeners(Protocol::Tcp)?, listeners(Protocol::Udp)?);
         }
         match call
             .request
@@ -160,78 +150,20 @@ fn classify(start: &[u8], error: Option<ErrorKind>) -> TaskInspection {
     }
 }
 
-/// Returns the header of a table of the kernel, and its lines with a state. A kernel without IPv6 lacks some tables.
-fn table(process: &MainProcess, name: &str, state: &str) -> io::Result<String> {
-    let file = match process.open(&format!("net/{name}")) {
-        Err(error) if error.kind() == ErrorKind::NotFound && name.ends_with('6') => {
-            return Ok(String::new());
-        }
-        file => file?,
-    };
-    let mut text = String::new();
-    for (number, line) in BufReader::new(file).lines().take(MAX_SOCKETS).enumerate() {
-        let line = line?;
-        if number == 0 || line.split_whitespace().nth(3) == Some(state) {
-            text.extend([&line, "\n"]);
-        } else if state == LISTEN {
-            // The kernel lists the listening sockets first, and a server can have very many others.
-            break;
-        }
-    }
-    Ok(text)
-}
-
-const SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
-    is_little_endian: cfg!(target_endian = "little"),
-    boot_time_secs: 0,
-    ticks_per_second: 0,
-    page_size: 0,
-};
-
-fn tcp_listeners(process: &MainProcess) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for name in ["tcp", "tcp6"] {
-        let entries = TcpNetEntries::from_read(table(process, name, LISTEN)?.as_bytes(), &SYSTEM);
-        found.extend(
-            entries
-                .map_err(io::Error::other)?
-                .0
-                .iter()
-                .map(|entry| entry.local_address),
-        );
-    }
-    Ok(texts(found))
-}
-
-fn udp_listeners(process: &MainProcess) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for name in ["udp", "udp6"] {
-        let entries =
-            UdpNetEntries::from_read(table(process, name, UNCONNECTED)?.as_bytes(), &SYSTEM);
-        found.extend(
-            entries
-                .map_err(io::Error::other)?
-                .0
-                .iter()
-                .map(|entry| entry.local_address),
-        );
-    }
-    Ok(texts(found))
-}
-
-fn texts(sockets: Vec<SocketAddr>) -> Vec<String> {
-    let sockets = sockets
-        .iter()
-        .map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
-    sockets
-        .filter(|socket| socket.ip() != RESOLVER)
-        .map(|socket| socket.to_string())
-        .collect()
+/// Returns the sockets that listen in the network namespace of this thread.
+fn listeners(protocol: Protocol) -> io::Result<Vec<String>> {
+    let sockets = skep_network::listeners(protocol)?.take(MAX_SOCKETS);
+    let own = sockets.filter(|socket| socket.ip() != RESOLVER);
+    Ok(own.map(|socket| socket.to_string()).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{net::TcpListener, thread};
+    use std::{
+        io::{BufRead as _, BufReader},
+        net::TcpListener,
+        thread,
+    };
 
     use super::*;
 

@@ -7,6 +7,7 @@ pub(crate) mod nft;
 pub(crate) mod program;
 pub(crate) mod routing;
 mod socket;
+pub(crate) mod socket_table;
 pub(crate) mod tcp;
 pub(crate) mod wireguard;
 

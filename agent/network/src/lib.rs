@@ -40,6 +40,7 @@ mod table;
 mod tunnel;
 
 pub use files::RUN_DIR;
+pub use kernel::socket_table::listeners;
 pub use networks::{Networks, Settings, remove};
 pub use sandbox::{Attachment, Sandbox, Upstream};
 pub use table::Table;

@@ -5,8 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::File,
-    io::{self, BufRead as _, BufReader},
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::PathBuf,
     time::{Duration, Instant},
@@ -19,6 +18,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use crate::{
     bridge::Protocol,
     files,
+    kernel::socket_table,
     relay::{self, Sockets},
 };
 
@@ -152,25 +152,9 @@ fn bind(
 /// Returns the ports on which any program of the host listens.
 pub(crate) fn listening() -> BTreeSet<HostPort> {
     let mut ports = BTreeSet::new();
-    for (protocol, suffix) in [Protocol::Tcp, Protocol::Udp]
-        .into_iter()
-        .flat_map(|it| [(it, ""), (it, "6")])
-    {
-        let Ok(file) = File::open(format!("/proc/thread-self/net/{protocol}{suffix}")) else {
-            continue;
-        };
-        for line in BufReader::new(file).lines().skip(1).map_while(Result::ok) {
-            let mut ends = line
-                .split_whitespace()
-                .skip(1)
-                .map(|it| u16::from_str_radix(it.split_once(':')?.1, 16).ok());
-            match (ends.next().flatten(), ends.next().flatten()) {
-                (Some(local), Some(0)) => drop(ports.insert((protocol, local))),
-                // The kernel lists listeners first, and the connections can be many.
-                _ if protocol == Protocol::Tcp => break,
-                _ => {}
-            }
-        }
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let sockets = socket_table::listeners(protocol).into_iter().flatten();
+        ports.extend(sockets.map(|socket| (protocol, socket.port())));
     }
     ports
 }
