@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from cluster import PROBE_IMAGE, lines_with
-from proxy import LOGIN, PASSWORD, Proxy, admin, router
+from proxy import LOGIN, PASSWORD, Proxy, admin, mirror, router
 from registry import HERE
 from servers import REGISTRY, Bed
 from waiting import Load, wait
@@ -84,6 +84,23 @@ def test_a_protected_page_never_falls_through_to_an_open_route(proxy: Proxy) -> 
         load.advance(2)
     assert proxy.findings("router whole of wiki_web cannot protect its route")
     proxy.ctl("stack rm wiki login")
+
+
+def test_the_rollback_of_a_release_that_crashes_keeps_its_password(proxy: Proxy) -> None:
+    def release(*labels: str, password: str = "wax", **more: object) -> None:
+        web = mirror("skep.domain=club.example", *labels, **more)
+        proxy.release("club", {"web": web}, key=f"STAFF=bee:{password}", secrets={"staff": {"environment": "STAFF"}})
+
+    release()
+    # The first failed release adds a password, and the second one changes it.
+    for password, status in ("wax", 401), ("honey", 200):
+        with pytest.raises(ChildProcessError, match="rolled back"):
+            release("skep.domain.password=staff", password=password, command=["python3", "-c", "exit(1)"])
+        proxy.expect({"club": 401})
+        proxy.expect({"club": status}, LOGIN)
+    release()
+    proxy.expect({"club": 200})
+    proxy.ctl("stack rm club")
 
 
 def test_a_deploy_refuses_a_router_that_cannot_protect_its_route(proxy: Proxy) -> None:

@@ -1,11 +1,11 @@
 //! Finds the protected routes that a deploy would open through a published port, or a rollback through old labels.
 //! This module does no I/O.
 
-use skep_model::{
-    routes::{Bypass, Route, Table, settings::Guards},
-    team::proxies,
+use skep_model::routes::{
+    Bypass,
+    rollback::{has_other_guards, may_weaken},
 };
-use skep_proto::v1::{Service, ServiceSpec};
+use skep_proto::v1::Service;
 
 use crate::{Plan, State};
 
@@ -22,30 +22,6 @@ pub fn opened(state: &State, plan: &Plan) -> Vec<Bypass> {
     let mut bypasses = Bypass::find(&specs);
     bypasses.retain(|bypass| !existing.contains(bypass));
     bypasses
-}
-
-fn has_other_guards(present: &ServiceSpec, old: &ServiceSpec) -> bool {
-    let guards = |spec| Guards::of(spec).map(|guards| (guards.password, guards.allow));
-    guards(present) != guards(old) && guards(present) != Ok(Default::default())
-}
-
-/// Whether the return to an old spec may admit a client that the present one denies.
-pub(crate) fn may_weaken(present: &ServiceSpec, old: &ServiceSpec) -> bool {
-    let is_protected = Table::of(&[present], &())
-        .routes
-        .iter()
-        .any(Route::is_protected);
-    // The routers of other services can use its middlewares.
-    let routing = |spec: &ServiceSpec| {
-        let mut settings = proxies::settings(spec);
-        settings.retain(|setting| is_protected || setting.key.contains(".middlewares."));
-        settings
-    };
-    let ports = |spec: &ServiceSpec| spec.endpoint.clone().unwrap_or_default().ports;
-    let has_more_ports = ports(old).iter().any(|port| !ports(present).contains(port));
-    has_other_guards(present, old)
-        || routing(old) != routing(present)
-        || is_protected && has_more_ports
 }
 
 /// The effects of a rollback on the protection of routes, as sentences.
@@ -77,5 +53,51 @@ impl OldProtection {
             }
         }
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::v1::ServiceSpec;
+
+    use super::*;
+    use crate::{Action, Step};
+
+    fn spec(more: &[(&str, &str)]) -> ServiceSpec {
+        let site = [("skep.domain", "a.example"), ("skep.domain.port", "80")];
+        let labels = site.iter().chain(more);
+        let mut spec = ServiceSpec::default();
+        spec.annotations_mut().labels = labels
+            .map(|(label, value)| ((*label).into(), (*value).into()))
+            .collect();
+        spec
+    }
+
+    #[test]
+    fn a_rollback_asks_about_skeps_labels_and_warns_about_traefiks() {
+        let password = |secret| spec(&[("skep.domain.password", secret)]);
+        let users = |users| spec(&[("traefik.http.middlewares.m.basicauth.users", users)]);
+        for (present, old, expected) in [
+            (password("staff"), spec(&[]), (1, 0)),
+            (password("staff-2"), password("staff-1"), (1, 0)),
+            (password("staff"), password("staff"), (0, 0)),
+            (spec(&[]), password("staff"), (0, 0)),
+            (users("a:b"), users("a:b,c:d"), (0, 1)),
+        ] {
+            let step = Step {
+                action: Action::Update(Vec::new()),
+                spec: old,
+                stored: Some(Service {
+                    spec: Some(present),
+                    ..Default::default()
+                }),
+                dependencies: Vec::new(),
+            };
+            let found = OldProtection::of(&Plan {
+                steps: vec![step],
+                ..Default::default()
+            });
+            assert_eq!((found.certain.len(), found.possible.len()), expected);
+        }
     }
 }

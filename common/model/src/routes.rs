@@ -19,6 +19,7 @@ mod order;
 mod pages;
 pub mod passwords;
 pub mod proxy;
+pub mod rollback;
 mod route;
 mod rule;
 pub mod settings;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use skep_client::reachability::{AddressCheck, Cause, State};
-use skep_model::{service::container, volume};
+use skep_model::{routes::rollback::may_weaken, service::container, volume};
 use skep_proto::v1::{Service, ServiceSpec, update_config::FailureAction};
 
-use crate::{Action, Plan, bypasses::may_weaken, rules::has_health_check};
+use crate::{Action, Plan, rules::has_health_check};
 
 /// The time in which each proxy gets a new route.
 const ROUTE: Duration = Duration::from_secs(5);

@@ -232,6 +232,36 @@ fn a_failing_update_rolls_back_if_told_to() {
 }
 
 #[test]
+fn a_rollback_keeps_the_password_of_the_failed_update() {
+    let mut world = world(1, 2);
+    let config = UpdateConfig {
+        failure_action: FailureAction::Rollback.into(),
+        ..UpdateConfig::default()
+    };
+    update_config(&mut world, config);
+    let label = |service: &mut Service, name: &str, value: &str| {
+        let labels = &mut service.spec_mut().annotations_mut().labels;
+        labels.insert(name.into(), value.into());
+    };
+    world.update_service(|service| label(service, "skep.domain", "shop.example"));
+    world.settle();
+    world
+        .agents
+        .broken
+        .insert("bad".to_owned(), TaskState::Failed);
+    world.set_image("bad");
+    world.change::<Service>(SERVICE, |service| {
+        label(service, "skep.domain.password", "staff");
+    });
+    world.rest();
+    assert_eq!(images(&world), ["v1"; 2]);
+    assert_eq!(world.update_state(), UpdateState::RollbackCompleted);
+    let service = world.service();
+    let labels = &service.spec().annotations().labels;
+    assert_eq!(labels["skep.domain.password"], "staff");
+}
+
+#[test]
 fn a_rollback_takes_back_also_what_had_come_up() {
     let mut world = world(3, 4);
     let config = UpdateConfig {

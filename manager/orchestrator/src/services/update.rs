@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use skep_model::routes::rollback::after_failure;
 use skep_proto::v1::{
     Service, TaskState, UpdateStatus, update_config::FailureAction, update_status::UpdateState,
 };
@@ -324,7 +325,7 @@ impl<'a, 'b> Update<'a, 'b> {
         let rollback = config.failure_action() == FailureAction::Rollback;
         if rollback && !rolling_back {
             if let Some(previous) = service.previous_spec.take() {
-                service.spec = Some(previous);
+                service.spec = Some(after_failure(service.spec(), previous));
                 service.spec_version = service.previous_spec_version.take();
                 let status = service.update_status.get_or_insert_default();
                 status.set_state(UpdateState::RollbackStarted);
