@@ -349,3 +349,69 @@ fn of_ports(snapshot: &Snapshot, service: &Service, listened: &BTreeSet<String>)
     });
     targets.collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::v1::{Endpoint, PortConfig};
+    use skep_store::Store;
+
+    use super::*;
+
+    fn service(ports: impl IntoIterator<Item = (Protocol, u32, u32)>) -> Service {
+        let port = |(protocol, published_port, target_port): (Protocol, _, _)| PortConfig {
+            protocol: protocol.into(),
+            published_port,
+            target_port,
+            ..Default::default()
+        };
+        Service {
+            endpoint: Some(Endpoint {
+                ports: ports.into_iter().map(port).collect(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+    }
+
+    fn checked(service: &Service) -> Vec<String> {
+        let snapshot = Store::new(Default::default).snapshot();
+        let targets = of_ports(&snapshot, service, &BTreeSet::new());
+        targets.into_iter().map(|target| target.address).collect()
+    }
+
+    fn same(numbers: impl IntoIterator<Item = u32>) -> Service {
+        service(numbers.into_iter().map(|port| (Protocol::Tcp, port, port)))
+    }
+
+    #[test]
+    fn a_port_has_the_number_that_a_client_uses() {
+        let mut service = service([
+            (Protocol::Tcp, 8080, 80),
+            (Protocol::Udp, 0, 53),
+            (Protocol::Sctp, 3868, 3868),
+        ]);
+        assert_eq!(checked(&service), ["port 8080/tcp", "port 53/udp"]);
+        let labels = &mut service.spec_mut().annotations_mut().labels;
+        labels.insert(CHECK.name.into(), "off".into());
+        assert!(checked(&service).is_empty());
+    }
+
+    #[test]
+    fn ranges_are_skipped_and_do_not_use_up_the_limit() {
+        assert_eq!(checked(&same(8000..8003)).len(), 3);
+        assert!(checked(&same(8000..8004)).is_empty());
+        assert_eq!(checked(&same((30000..30100).chain([21]))), ["port 21/tcp"]);
+        assert_eq!(checked(&same((1..200).step_by(2))).len(), MAX_PORTS);
+    }
+
+    #[test]
+    fn pages_are_requested_only_on_the_https_port_of_the_proxy() {
+        let snapshot = Store::new(Default::default).snapshot();
+        assert!(entrances(&snapshot, &same([80])).is_empty());
+        let proxy = service([(Protocol::Udp, 443, 443), (Protocol::Tcp, 8443, 443)]);
+        assert_eq!(
+            entrances(&snapshot, &proxy),
+            ["127.0.0.1:8443".parse().unwrap()]
+        );
+    }
+}
