@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from authority import Authority, start_names
+from authority import IMAGE, Authority, start_names
 from cluster import Node
 from proxy import Proxy, mirror
 from registry import HERE
@@ -26,6 +26,23 @@ http {
     server { listen 443 ssl; server_name shop.example; return 200 '{"name": "old"}'; }
 }
 """
+COMMAND = "nginx -e stderr -c /run/old.conf"
+HOST_PORTS = [{"target": number, "published": number, "mode": "host"} for number in (80, 443)]
+
+
+def write_old_files(node: Node) -> str:
+    """Returns the certificate of the old proxy."""
+    create = "openssl req -x509 -nodes -subj /CN=old -addext subjectAltName=DNS:shop.example"
+    node.run(f"cp {HERE}/mirror.py /run; cd /run; {create} -keyout key -out crt 2>&1; cat crt key > old.pem")
+    node.path("/run/old.conf").write_text(NGINX)
+    return node.path("/run/crt").read_text()
+
+
+def deploy_old_proxy(proxy: Proxy, **more: object) -> None:
+    files = {name: {"file": f"/run/{name}"} for name in ("old.conf", "old.pem")}
+    service = {"image": f"{REGISTRY}/nginx:1.28-alpine", "command": [*COMMAND.split(), "-g", "daemon off;"]}
+    configs = [{"source": name, "target": f"/run/{name}"} for name in files]
+    proxy.release("edge", {"nginx": {**service, "configs": configs, **more}}, configs=files)
 
 
 class Visitor:
@@ -53,22 +70,13 @@ def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) 
     node = proxy.start(managers=len(proxy.nodes)).manager
     start_names(bed, node.address)
     authority = Authority(bed)
-    create = "openssl req -x509 -nodes -subj /CN=old -addext subjectAltName=DNS:shop.example"
-    node.run(f"cp {HERE}/mirror.py /run; cd /run; {create} -keyout key -out crt 2>&1; cat crt key > old.pem")
-    proxy.context = ssl.create_default_context(cadata=authority.root + node.path("/run/crt").read_text())
-    node.path("/run/old.conf").write_text(NGINX)
-    nginx = "nginx -e stderr -c /run/old.conf"
+    proxy.context = ssl.create_default_context(cadata=authority.root + write_old_files(node))
     if old == "host":
-        node.run(f"mkdir -p /var/lib/nginx; {nginx} 2>/dev/null")
+        node.run(f"mkdir -p /var/lib/nginx; {COMMAND} 2>/dev/null")
+    elif old == "global":
+        deploy_old_proxy(proxy, ports=HOST_PORTS, deploy={"mode": "global"})
     else:
-        files = {name: {"file": f"/run/{name}"} for name in ("old.conf", "old.pem")}
-        service = {"image": f"{REGISTRY}/nginx:1.28-alpine", "command": [*nginx.split(), "-g", "daemon off;"]}
-        more: dict[str, object] = {"ports": ["80:80", "443:443"]}
-        if old == "global":
-            ports = [{"target": number, "published": number, "mode": "host"} for number in (80, 443)]
-            more = {"ports": ports, "deploy": {"mode": "global"}}
-        more["configs"] = [{"source": name, "target": f"/run/{name}"} for name in files]
-        proxy.release("edge", {"nginx": service | more}, configs=files)
+        deploy_old_proxy(proxy, ports=["80:80", "443:443"])
     wait("the old proxy", lambda: proxy.get("shop") == 200)
 
     visitor = Visitor(proxy)
@@ -86,9 +94,9 @@ def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) 
         switch = pool.submit(node.run, "swarmctl https switch > /run/switch.log 2>&1", seconds=180)
         if old == "host":
             wait("the first step", lambda: "uses port 80." in node.path("/run/switch.log").read_text())
-            node.run(f"sed -i '/listen 80/d' /run/old.conf; {nginx} -s reload")
+            node.run(f"sed -i '/listen 80/d' /run/old.conf; {COMMAND} -s reload")
             wait("the second step", lambda: "uses port 443." in node.path("/run/switch.log").read_text())
-            node.run(f"{nginx} -s stop")
+            node.run(f"{COMMAND} -s stop")
         switch.result()
         load.advance(10)
     print(f"requests have failed for {visitor.lost:.1f} s")
@@ -96,3 +104,17 @@ def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) 
     # A certificate that is ordered late would cost far more. The usual figure is in BENCHMARKS.md.
     assert visitor.lost < 15
     assert "has the ports 80 and 443" in proxy.ctl("https switch")
+
+
+@pytest.mark.slow
+def test_a_failed_switch_gives_the_ports_back(bed: Bed) -> None:
+    proxy = Proxy(bed).start()
+    write_old_files(proxy.manager)
+    # This signal only makes nginx reopen its logs, so its task has the ports for longer than the switch waits.
+    deploy_old_proxy(proxy, ports=HOST_PORTS, stop_signal="SIGUSR1", stop_grace_period="75s")
+    [old] = proxy.tasks("edge_nginx")
+    proxy.ctl(f"https enable --no-acme --image {IMAGE}")
+    with pytest.raises(ChildProcessError, match="edge_nginx has port 80 and 443 again"):
+        proxy.manager.run("swarmctl https switch --force 2>&1", seconds=180)
+    wait("the next task", lambda: proxy.tasks("edge_nginx")[0].id != old.id)
+    assert wait("the old site", lambda: proxy.ask("shop").facts) == {"name": "old"}
