@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import lines_with
+from cluster import PROBE_IMAGE, lines_with
 from proxy import Proxy, router
 from receivers import Hooks
 from registry import HERE
@@ -30,7 +30,7 @@ HEALTHY = {"test": ["CMD", "python3", "-Sc", ""], "interval": "30s", "start_peri
 
 
 class Sites(Proxy):
-    def ship(self, stack: str, *labels: str, check: bool = True, **more: Any) -> str:
+    def ship(self, stack: str, *labels: str, check: bool = True, options: str = "", **more: Any) -> str:
         """Deploys faulty.py as STACK_web. Returns the output with the exit code."""
         run = {"image": f"{REGISTRY}/python:3-alpine", "command": ["python3", "-S", "/app.py"], "configs": ["app.py"]}
         web = run | {"labels": labels, "expose": ["8000"], "deploy": {"update_config": {"monitor": "1s"}}} | more
@@ -41,7 +41,7 @@ class Sites(Proxy):
             "volumes": {"data": None},
         }
         self.manager.path(f"/run/{stack}.yaml").write_text(json.dumps(file))
-        command = f"STAFF=bee:honey swarmctl deploy --name {stack} -f /run/{stack}.yaml 2>&1"
+        command = f"STAFF=bee:honey swarmctl deploy --name {stack} -f /run/{stack}.yaml {options} 2>&1"
         output = self.manager.run(f"{command} && echo exit 0 || echo exit $?", seconds=180)
         assert output.endswith("exit 0") or not check, output
         return output
@@ -105,16 +105,24 @@ def test_a_deploy_reports_what_a_visitor_gets(sites: Sites) -> None:
         named: dict[str, Any] = {"environment": {"FAULT": "named"}}
         assert "it answers 200" in sites.ship("next", domain("next"), "skep.domain.password=staff", **named)
         assert "nothing listens on 3001; the task listens on 8000" in sites.ship("typo", ports=["8101:3001"])
+        sites.ship("typo", ports=["8101:8000", "8101:8000/udp"])
         assert "it answers 404" in sites.ship("api", domain("api"), environment={"FAULT": "missing"})
         assert "it answers 200" in sites.ship("api", domain("api"), environment={"DELAY": "20"})
         broken: dict[str, Any] = {"environment": {"FAULT": "error"}}
         assert "it answers 200" in sites.ship("api", domain("api"), "skep.check=/healthz", **broken)
         assert "it answers" not in sites.ship("api", domain("api"), "skep.check=off", **broken)
 
+    def udp() -> None:
+        probe: dict[str, Any] = {"image": PROBE_IMAGE, "command": None}
+        sites.ship("dns", ports=["8102:7000/udp"], **probe)
+        # The probe has only a TCP socket on 7001.
+        output = sites.ship("dns", check=False, options="--timeout 30s", ports=["8102:7001/udp"], **probe)
+        assert "port 8102/udp fails: nothing listens on 7001" in output and output.endswith("exit 4"), output
+
     with ThreadPoolExecutor() as pool:
-        for story in [pool.submit(story) for story in (first_deploy, stateless, stateful, harmless)]:
+        for story in [pool.submit(story) for story in (first_deploy, stateless, stateful, harmless, udp)]:
             story.result()
-    sites.ctl("stack rm git shop wiki typo api next")
+    sites.ctl("stack rm git shop wiki typo api next dns")
 
 
 def test_each_way_to_break_a_site_gives_one_message_with_its_cause(sites: Sites) -> None:

@@ -198,10 +198,19 @@ impl Survey<'_> {
             let own = new_ports
                 .iter()
                 .filter(|port| part != Part::Ports || port.publish_mode() != PublishMode::Host);
+            let own = Vec::from_iter(own.copied());
+            let numbers = Vec::from_iter(own.iter().map(|port| port.published_port));
+            // The request selects ports by number, which would include a present port of another protocol.
+            let mut spec = step.spec.clone();
+            if let Some(endpoint) = &mut spec.endpoint {
+                endpoint
+                    .ports
+                    .retain(|port| own.contains(&port) || !numbers.contains(&port.published_port));
+            }
             let request = CheckServiceRequest {
-                spec: Some(step.spec.clone()),
+                spec: Some(spec),
                 node_id: node.id.clone(),
-                ports: own.map(|port| port.published_port).collect(),
+                ports: numbers,
                 only_ports: part == Part::Ports,
             };
             Some(Check { part, request })

@@ -99,6 +99,25 @@ fn an_obstacle_stops_a_release_on_a_node_that_will_run_it() {
 }
 
 #[test]
+fn a_new_udp_port_does_not_check_the_services_own_tcp_port() {
+    let file = |ports| format!("services: {{app: {{image: a, ports: [{ports}]}}}}");
+    let mut cluster = Cluster::new().with_nodes();
+    cluster.deploy(&file("'443:443'"), &World::default());
+    let plan = cluster.ruled(&file("'443:443', '443:443/udp'"), &World::default());
+    let survey = Survey {
+        state: &cluster.0,
+        plan: &plan.unwrap(),
+        adopted: None,
+        forecasts: BTreeMap::new(),
+    };
+    let request = survey.checks().remove(0).request;
+    assert_eq!(request.ports, [443]);
+    let ports = request.spec.unwrap().endpoint.unwrap().ports;
+    let protocols = Vec::from_iter(ports.iter().map(|port| port.protocol().as_str_name()));
+    assert_eq!(protocols, ["UDP"]);
+}
+
+#[test]
 fn a_new_port_must_be_free_and_its_address_must_exist() {
     let taken = CheckServiceResponse {
         taken_ports: vec!["80/tcp".into()],
