@@ -2,11 +2,13 @@
 
 from ipaddress import ip_address, ip_network
 
+import pytest
 from authority import IMAGE
 from cluster import PROBE_IMAGE, Node
 from proxy import Proxy, mirror
 from registry import HERE
 from servers import Bed
+from test_upgrades import FOURTH, install, upgrade
 from waiting import Load, wait
 
 
@@ -29,10 +31,21 @@ def test_tasks_that_cannot_be_placed_leave_addresses_for_other_stacks(bed: Bed) 
     assert "stack greedy has used up its share" in proxy.ctl("service ps --no-trunc greedy_web")
 
 
-def test_the_networks_of_the_proxy_and_the_mesh_grow_under_load(bed: Bed) -> None:
+@pytest.mark.parametrize(
+    ("executor", "is_upgraded"),
+    [
+        ("oci", False),
+        pytest.param("docker", False, marks=pytest.mark.slow),
+        pytest.param("oci", True, marks=pytest.mark.releases),
+        pytest.param("docker", True, marks=pytest.mark.releases),
+    ],
+)
+def test_the_networks_of_the_proxy_and_the_mesh_grow_under_load(bed: Bed, executor: str, is_upgraded: bool) -> None:
     proxy = Proxy(bed)
-    worker = Node(bed, 2, "oci").boot()
+    worker = Node(bed, 2, executor).boot()
     proxy.nodes.append(worker)
+    if is_upgraded:
+        install(worker, FOURTH)
     proxy.start()
     proxy.ctl(f"https enable --no-acme --image {IMAGE}")
     proxy.manager.run(f"cp {HERE}/mirror.py /run")
@@ -55,6 +68,9 @@ def test_the_networks_of_the_proxy_and_the_mesh_grow_under_load(bed: Bed) -> Non
                 "EndpointSpec": {"Ports": [{"TargetPort": 8000}]},
             }
             proxy.api("services/create", body=spec)
+        if is_upgraded:
+            wait("the warning", lambda: proxy.findings("network", "uses"))
+            upgrade(worker)
         release("near", "node1", 8002)
         release("far", "node2", 8003)
         [near], [far] = proxy.tasks("near_web"), proxy.tasks("far_web")
