@@ -34,6 +34,13 @@ PRODUCTION = {
     },
     "db": {"labels": {"skep.volumes.standby": "5s", "skep.volumes.failover": "2m"}},
 }
+# After the upgrade, these labels replace Traefik's.
+LABELS = {
+    "skep.domain": DOMAIN,
+    "skep.domain.redirect": f"www.{DOMAIN}",
+    "skep.domain.password": f"staff for {PROTECTED_PATH}",
+    "skep.check": "/orders",
+}
 # The limit of a command that copies binaries to three servers, or waits for a whole stack.
 COMMAND_TIMEOUT = 4 * DEADLINE
 
@@ -46,7 +53,7 @@ class Journey:
         self.pipeline = Server(bed, "pipeline", 101).boot()
         self.servers = [Rented(self.user, number) for number in (1, 2, 3)]
         start_names(bed, self.servers[0].address)
-        point(bed, DOMAIN, self.servers[0].address)
+        self.point_domains()
         self.authority, self.phone = Authority(bed), Ntfy(bed.switch)
         self.visitor = Visitor(bed.switch, DOMAIN, self.authority.root, [server.address for server in self.servers])
         self.version = 0
@@ -57,6 +64,10 @@ class Journey:
             self.first_programs, self.upgrade_programs = programs, newer_programs(bed, programs)
         self.laptop.run(f"cp -r {SHOP.parent}/restic /var/lib/restic")
         self.pipeline.run(f"cp -r {SHOP} /var/lib/shop")
+
+    def point_domains(self) -> None:
+        for domain in DOMAIN, f"www.{DOMAIN}":
+            point(self.bed, domain, self.servers[0].address)
 
     def as_admin(self, script: str) -> str:
         return self.laptop.run(f"cd /var/lib/restic; {script}", seconds=COMMAND_TIMEOUT)
@@ -132,6 +143,18 @@ class Journey:
         if self.first_programs == PREVIOUS_RELEASE:
             assert "newer binaries" in self.user.refused(f"cluster upgrade --from {PREVIOUS_RELEASE}")
 
+    def replace_traefik_labels(self) -> None:
+        file = {"services": PRODUCTION | {"web": {"labels": LABELS}}, "secrets": {"staff": {"environment": "STAFF"}}}
+        self.pipeline.path("/var/lib/shop/production.yaml").write_text(json.dumps(file))
+        self.pipeline.environment["STAFF"] = "bee:honey"
+        self.as_deployer(DEPLOY)
+        self.wait_for_password_prompt()
+        self.wait_for_redirect()
+
+    def wait_for_redirect(self) -> None:
+        www = Visitor(self.bed.switch, f"www.{DOMAIN}", self.authority.root, self.visitor.addresses)
+        wait("the redirect", lambda: www.protected_status({}) in (301, 308), pause=1)
+
     def bad_release(self) -> None:
         earlier = len(self.phone.messages())
         output = self.as_deployer(f"echo import missing_module >app.py; {DEPLOY} || echo exit code $?")
@@ -175,7 +198,7 @@ class Journey:
         backed_up = time.time()
         self.as_admin("swarmctl service run backup_restic")
         old, self.servers = self.servers, [Rented(self.user, number) for number in (4, 5, 6)]
-        point(self.bed, DOMAIN, self.servers[0].address)
+        self.point_domains()
         with self.visitor.outage(recovery_point=backed_up):
             for server in old:
                 server.cut_power()
@@ -192,6 +215,7 @@ def test_the_visitor_is_served_through_releases_an_upgrade_a_power_cut_and_a_res
         journey.turn_on_backups,
         journey.release,
         journey.upgrade,
+        journey.replace_traefik_labels,
         journey.bad_release,
         journey.try_preview,
         journey.cut_power_of_database,
@@ -206,4 +230,5 @@ def test_the_visitor_is_served_through_releases_an_upgrade_a_power_cut_and_a_res
             step()
             journey.visitor.check()
         journey.wait_for_password_prompt()
+        journey.wait_for_redirect()
         wait("a healthy cluster", lambda: journey.as_admin("swarmctl doctor"), pause=1)
