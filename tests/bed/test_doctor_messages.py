@@ -159,7 +159,9 @@ def test_a_failover_of_two_stacks(bed: Bed) -> None:
     lost.cut_power()
     message = wait("the message", lambda: hooks.bodies("team")[1:], 2 * DEADLINE, pause=1)[0]
     check_short(cluster, message, "node3 is down; data has failed over", 1000)
-    assert len([finding for finding in message["findings"] if finding["id"].startswith("failover/")]) == 2
+    # Recovery points from the same second share a finding.
+    failovers = " ".join(finding["problem"] for finding in message["findings"] if finding["id"].startswith("failover/"))
+    assert [failovers.count(f"{stack}_db") for stack in STACKS] == [1, 1]
     lost.boot()
     lost.start_swarmd()
     [resolved] = wait("the end", lambda: hooks.bodies("team")[2:], pause=1)
