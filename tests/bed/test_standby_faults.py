@@ -263,8 +263,8 @@ def test_writers_never_overlap_although_the_cut_off_daemon_is_dead(books: Books,
     source, keeper, task = wait_lease(books, {"standby": "2s", "failover": "1m"})
     point, is_frozen, began = books.standby()["point"], freezer(source, task), time.time()
     rented.bed.switch.run(f"ip link set {source} down")
-    source.run("systemctl kill --kill-whom main --signal STOP swarmd; systemctl stop --no-block swarmd")
-    source.run("systemctl kill --kill-whom main --signal KILL swarmd")
+    # The stop cancels the restart.
+    source.run("systemctl kill --kill-whom main --signal KILL swarmd; systemctl stop swarmd")
     status = books.wait_started(keeper, began)
     books.check_has(status, point)
     assert is_frozen() and began + LEASE / 2 < (end := last_write(source)) < status["started"]
