@@ -36,7 +36,7 @@ pub fn may_weaken(present: &ServiceSpec, old: &ServiceSpec) -> bool {
 
 /// Returns the spec to which a failed update returns.
 ///
-/// That is the `old` spec. It keeps the routes and the published ports of the `present` one if their return could weaken
+/// The result is the `old` spec, with the routes and the published ports of the `present` one if the old ones could weaken
 /// the protection. But a service that had no routes loses them again, because its old tasks are not behind the proxy.
 pub fn after_failure(present: &ServiceSpec, mut old: ServiceSpec) -> ServiceSpec {
     let had_routes =
