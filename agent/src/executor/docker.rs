@@ -16,6 +16,7 @@ mod engine;
 mod engine_info;
 mod entrance;
 mod hosts;
+mod idle;
 mod image;
 mod leftovers;
 mod logs;

@@ -4,10 +4,7 @@
 //! stopped containers. The old container gets the name under which Compose would create its replacement.
 
 use bollard::{
-    models::{
-        ContainerCreateBody, ContainerSummaryStateEnum as State, HealthConfig, HostConfig,
-        RestartPolicy, RestartPolicyNameEnum,
-    },
+    models::{ContainerCreateBody, ContainerSummaryStateEnum as State},
     query_parameters::RenameContainerOptionsBuilder,
 };
 use futures_util::future::join_all;
@@ -17,6 +14,7 @@ use tracing::warn;
 use super::{
     compose_networks::LABEL_PLACEHOLDER,
     engine::{Engine, failure, found},
+    idle::idle_container,
     writers::LABEL_PROJECT,
 };
 use crate::executor::Failure;
@@ -42,39 +40,10 @@ async fn rename(engine: &Engine, id: &str, from: &str, to: &str) -> Result<(), F
     renamed.map_err(failure(&format!("cannot rename the container {from}")))
 }
 
-/// Returns a container that does nothing, and has no privileges.
 fn placeholder(project: &str, image: &str) -> ContainerCreateBody {
     // An image that Compose has built has the label of the project.
     let labels = [(LABEL_PLACEHOLDER, project), (LABEL_PROJECT, "")];
-    ContainerCreateBody {
-        image: Some(image.to_owned()),
-        entrypoint: Some(vec!["sleep".to_owned(), i32::MAX.to_string()]),
-        user: Some("65534:65534".to_owned()),
-        working_dir: Some("/".to_owned()),
-        stop_signal: Some("SIGKILL".to_owned()),
-        healthcheck: Some(HealthConfig {
-            test: Some(vec!["NONE".to_owned()]),
-            ..Default::default()
-        }),
-        labels: Some(
-            labels
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
-        ),
-        host_config: Some(HostConfig {
-            network_mode: Some("none".to_owned()),
-            cap_drop: Some(vec!["ALL".to_owned()]),
-            readonly_rootfs: Some(true),
-            // If the image has no `sleep`, the init process exits. A container that is restarting is not pruned either.
-            init: Some(true),
-            restart_policy: Some(RestartPolicy {
-                name: Some(RestartPolicyNameEnum::ALWAYS),
-                maximum_retry_count: None,
-            }),
-            ..Default::default()
-        }),
-        ..Default::default()
-    }
+    idle_container(image, &labels, Vec::new())
 }
 
 /// Creates the placeholders that are missing, and starts those that are stopped.
