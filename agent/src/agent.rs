@@ -1,6 +1,12 @@
 //! Starts and stops an agent: the worker that runs the tasks, and the sessions with managers.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::join};
 use skep_proto::v1::{self, TaskState};
@@ -32,7 +38,7 @@ use crate::{
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
     usage::Meter,
-    volumes::{Volumes, storage::Storage},
+    volumes::{Volumes, pinning, storage::Storage},
     worker::{Handle, MatchingTask, Worker},
 };
 
@@ -206,6 +212,8 @@ impl Agent {
             parts.spawn(stop.clone().run_until_cancelled_owned(guard).map(drop));
             let scrubs = storage.standbys.clone().scrub();
             parts.spawn(stop.clone().run_until_cancelled_owned(scrubs).map(drop));
+            let pins = pinning::follow_tasks(storage.clone(), handle.watch_tasks());
+            parts.spawn(stop.clone().run_until_cancelled_owned(pins).map(drop));
         }
         let sessions = Sessions {
             meter: meter.clone(),
@@ -300,8 +308,11 @@ impl Agent {
     /// Stops all tasks and then the agent, whatever [`Config::on_stop`] is.
     pub async fn leave(mut self) {
         self.on_stop = OnStop::Stop;
-        let executor = Arc::clone(&self.executor);
+        let (executor, volumes) = (Arc::clone(&self.executor), self.volumes());
         self.stop().await;
+        if let Some(volumes) = volumes {
+            pinning::pin(&volumes, BTreeSet::new()).await;
+        }
         executor.leave().await;
     }
 

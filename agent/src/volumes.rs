@@ -6,6 +6,7 @@
 
 mod entrance;
 mod heritage;
+pub(crate) mod pinning;
 pub(crate) mod session;
 pub(crate) mod storage;
 pub(crate) mod uploads;

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use skep_agent::executor::{
     Executor,
-    docker::{DEFAULT_HOST, DockerExecutor, Engine, Plugin},
+    docker::{DEFAULT_HOST, DockerExecutor, Engine, Plugin, unpin_volumes},
     null::NullExecutor,
     oci::{self, OciExecutor},
     process::{Launcher, ProcessExecutor},
@@ -20,7 +20,7 @@ use skep_agent::executor::{
 use skep_agent::survivors::{self, Place, Survivors};
 use skep_images::Store;
 use tokio::time::timeout;
-use tracing::info;
+use tracing::{info, warn};
 
 pub(crate) use self::{
     engine::docker_host,
@@ -168,6 +168,11 @@ pub(crate) async fn stop_containers(state_dir: &Path) -> anyhow::Result<()> {
                 "cannot stop task {}: {error}; stop its container with `docker stop`",
                 task.name
             );
+        }
+    }
+    for host in &engines {
+        if let Err(error) = unpin_volumes(host, state_dir).await {
+            warn!(%error, "cannot remove the container skep-volume-pin; remove it with `docker rm --force`");
         }
     }
     Ok(())

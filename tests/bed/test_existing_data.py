@@ -114,6 +114,30 @@ def test_a_deploy_tells_that_docker_has_deleted_a_volume(cluster: Cluster, stack
     assert lines_with(stack.ctl("deploy --dry-run"), volume, "node2", "starts empty")
 
 
+def pinned_volumes(node: Node) -> list[str]:
+    return node.run(f"{DOCKER} ps --no-trunc --filter label=skep.volume-pin --format {{{{.Mounts}}}}").split(",")
+
+
+def test_a_prune_after_a_reboot_keeps_the_volume_of_a_service(cluster: Cluster, stack: Stack) -> None:
+    node, volume = cluster.nodes[1], f"{stack.name}_data"
+    stack.write("data", node)
+    stack.ctl("deploy")
+    stack.run("echo honey >/data/order")
+    wait("the pin", lambda: volume in pinned_volumes(node))
+    node.run(f"{DOCKER} volume create unused")
+    node.cut_power()
+    node.boot().start_engine()
+    # Docker 23 and later prune named volumes only with `--all`. Earlier versions lack that flag.
+    prune = f"{DOCKER} volume prune --force"
+    pruned = node.run(f"{DOCKER} system prune --force; {prune} --all || {prune}").split()
+    node.start_swarmd()
+    assert "unused" in pruned
+    assert volume not in pruned
+    assert wait("the task", lambda: stack.run("cat /data/order")) == "honey"
+    cluster.docker(f"service rm {stack.service}")
+    wait("the removal", lambda: node.run(f"{DOCKER} volume rm {volume}"), pause=1)
+
+
 @pytest.mark.parametrize(("index", "source"), [(1, "data"), (1, "/opt/live"), (0, "/opt/live")])
 def test_no_task_starts_beside_docker_compose(cluster: Cluster, stack: Stack, index: int, source: str) -> None:
     node, container = cluster.nodes[index], f"{stack.name}-db-1"

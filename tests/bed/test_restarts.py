@@ -1,5 +1,6 @@
 """A node's tasks and volumes when it starts with other options, or leaves."""
 
+import pytest
 from cluster import ENGINE, PROBE_IMAGE, Cluster, Node, Task, lines_with
 from servers import Bed
 from stacks import create_probe
@@ -61,6 +62,17 @@ def test_a_stopped_node_that_leaves_ends_its_tasks(bed: Bed, kind: str) -> None:
     node.kill("swarmd")
     node.run(f"swarmd leave --force --state-dir {STATE}")
     wait("the end of the task", lambda: not task.proc.exists(), seconds=10)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True], ids=["running", "stopped"])
+def test_a_node_that_leaves_unpins_its_volumes(bed: Bed, is_stopped: bool) -> None:
+    _, node, _ = start(bed, "docker")
+    pins = f"docker --host unix://{ENGINE} ps --quiet --filter label=skep.volume-pin"
+    wait("the pin", lambda: node.run(pins))
+    if is_stopped:
+        node.kill("swarmd")
+    node.run(f"swarmd leave --force --state-dir {STATE}")
+    assert not node.run(f"{pins} --all")
 
 
 def test_a_node_that_has_not_stored_its_executor_waits_for_its_engine(bed: Bed) -> None:

@@ -22,6 +22,7 @@ mod leftovers;
 mod logs;
 mod membership;
 mod monitor;
+mod pins;
 mod plugin;
 mod ports;
 mod request;
@@ -44,7 +45,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use self::{controller::DockerController, leftovers::Leftovers, monitor::Monitor};
-pub use self::{engine::Engine, membership::Membership, plugin::Plugin};
+pub use self::{engine::Engine, membership::Membership, pins::unpin_volumes, plugin::Plugin};
 use super::{Controller, Executor, Failure, LogLine, TaskContext, conditions::Conditions, space};
 use crate::{cluster_images::Fetcher, image_cache::ImageCache, overlays};
 
@@ -106,10 +107,10 @@ impl Executor for DockerExecutor {
     }
 
     fn volumes(&self, state_dir: &Path) -> Option<Arc<dyn VolumeDriver>> {
-        Some(Arc::new(volumes::EngineVolumes {
-            engine: self.engine.clone(),
-            state_dir: state_dir.to_owned(),
-        }))
+        Some(Arc::new(volumes::EngineVolumes::new(
+            &self.engine,
+            state_dir,
+        )))
     }
 
     fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {

@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use skep_volumes::{Standbys, VolumeDriver, Volumes, freezer::Freezers};
+use tokio::sync::Notify;
 
 use super::uploads::Uploads;
 use crate::{
@@ -22,6 +23,8 @@ pub(crate) struct Storage {
     pub freezers: Freezers,
     pub leases: Leases,
     pub adoptions: Adoptions,
+    /// Notified when a task may have created a volume.
+    pub provided: Arc<Notify>,
 }
 
 impl Storage {
@@ -42,6 +45,7 @@ impl Storage {
             uploads: Arc::new(uploads),
             leases: Leases::new(freezers.clone()),
             freezers,
+            provided: Arc::default(),
         }
     }
 }

@@ -95,6 +95,7 @@ impl Use {
     pub(crate) async fn remember(&self) {
         for mounted in self.mounted() {
             self.storage.volumes.remember(&mounted.name).await;
+            self.storage.provided.notify_one();
         }
     }
 

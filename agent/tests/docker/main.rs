@@ -15,5 +15,6 @@ mod image;
 mod life;
 mod logs;
 mod outage;
+mod pins;
 mod settings;
 mod support;

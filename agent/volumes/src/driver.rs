@@ -1,6 +1,7 @@
 //! The operations on volumes that each executor provides.
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
@@ -32,6 +33,12 @@ pub trait VolumeDriver: Send + Sync + 'static {
 
     /// Deletes a volume that no task uses.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>>;
+
+    /// Keeps other programs from deleting exactly these volumes as unused, also while the daemon does not run.
+    fn pin(&self, names: BTreeSet<String>) -> BoxFuture<'_, Result<(), Status>> {
+        let _ = names;
+        Box::pin(async { Ok(()) })
+    }
 
     /// Returns the name of a container that runs with the volume, if the executor can have other containers than tasks.
     fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {

@@ -24,6 +24,7 @@ use tonic::Status;
 use super::{
     compose_networks::neighbours,
     engine::{Engine, failure, found},
+    pins,
     writers::LABEL_PROJECT,
 };
 use crate::executor::{Failure, container::LABEL_TASK};
@@ -236,6 +237,7 @@ pub(crate) async fn other_user(
             .filter_map(|mount| mount.source.as_ref());
         own.iter()
             .all(|container| Some(&container.id) != other.id.as_ref())
+            && pins::owner(other).is_none()
             && sources.any(|source| Path::new(source).starts_with(path))
     });
     Ok(user.map(|user| {

@@ -1,7 +1,7 @@
 //! Lists, creates and removes the volumes of the engine. The daemon reads and writes their directories itself.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -15,12 +15,16 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use serde_json::Value;
 use skep_model::volume::NodeVolume;
 use skep_proto::v1::Task;
-use skep_volumes::{VolumeDriver, Writer};
-use tokio::time::{Instant, sleep, timeout_at};
+use skep_volumes::{VolumeDriver, Writer, blocking};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout_at},
+};
 use tonic::Status;
 
 use super::{
     engine::{Engine, failure, found},
+    pins::Pins,
     writers,
 };
 use crate::executor::{Failure, container::LABEL_TASK};
@@ -104,10 +108,10 @@ impl Engine {
             .map_err(status)
     }
 
-    /// Removes the containers of ended tasks that have a volume. They stay for their logs, and the engine counts them as
-    /// users of the volume.
-    async fn remove_ended(&self, name: &str) -> Result<(), Status> {
-        for container in self.containers_on(name, true).await? {
+    /// Removes the containers of ended tasks among the users of a volume. They stay for their logs, and the engine counts
+    /// them as users.
+    async fn remove_ended(&self, name: &str, users: Vec<ContainerSummary>) -> Result<(), Status> {
+        for container in users {
             let is_task = container
                 .labels
                 .is_some_and(|it| it.contains_key(LABEL_TASK));
@@ -137,8 +141,29 @@ impl Engine {
 
 /// The volumes of an engine, for the node with this state directory.
 pub(super) struct EngineVolumes {
-    pub engine: Engine,
-    pub state_dir: PathBuf,
+    engine: Engine,
+    state_dir: PathBuf,
+    pins: Pins,
+    /// Held during a change of the pins or a removal. A pin on a volume that was just removed would create it again.
+    changing: Mutex<()>,
+}
+
+impl EngineVolumes {
+    pub(super) fn new(engine: &Engine, state_dir: &Path) -> Self {
+        Self {
+            engine: engine.clone(),
+            state_dir: state_dir.to_owned(),
+            pins: Pins::new(engine, state_dir),
+            changing: Mutex::default(),
+        }
+    }
+
+    /// Returns the containers that have a volume, except this node's pins. `all` includes those that do not run.
+    async fn users(&self, name: &str, all: bool) -> Result<Vec<ContainerSummary>, Status> {
+        let mut containers = self.engine.containers_on(name, all).await?;
+        containers.retain(|container| !self.pins.includes(container));
+        Ok(containers)
+    }
 }
 
 impl VolumeDriver for EngineVolumes {
@@ -195,9 +220,12 @@ impl VolumeDriver for EngineVolumes {
 
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>> {
         async move {
+            let _changing = self.changing.lock().await;
             let deadline = Instant::now() + REMOVAL_TIMEOUT;
             loop {
-                self.engine.remove_ended(&name).await?;
+                let users = self.users(&name, true).await?;
+                self.engine.remove_ended(&name, users).await?;
+                self.pins.release(&name).await.map_err(status)?;
                 let docker = self.engine.docker();
                 match docker
                     .remove_volume(&name, None::<RemoveVolumeOptions>)
@@ -210,6 +238,24 @@ impl VolumeDriver for EngineVolumes {
                     removed => return found(removed, "volume").map(drop).map_err(status),
                 }
             }
+        }
+        .boxed()
+    }
+
+    fn pin(&self, mut names: BTreeSet<String>) -> BoxFuture<'_, Result<(), Status>> {
+        async move {
+            let _changing = self.changing.lock().await;
+            if !names.is_empty() {
+                // A prune spares the volumes of plugins, and those with options.
+                let mut present = self.list(String::new()).await?;
+                present.retain(|volume| volume.is_local() && names.contains(&volume.name));
+                names = blocking(move || {
+                    present.retain(|volume| volume.path.is_dir());
+                    Ok(present.into_iter().map(|volume| volume.name).collect())
+                })
+                .await?;
+            }
+            self.pins.set(&names).await.map_err(status)
         }
         .boxed()
     }
@@ -254,7 +300,7 @@ impl VolumeDriver for EngineVolumes {
 
     fn container_on(&self, name: String) -> BoxFuture<'_, Result<Option<String>, Status>> {
         async move {
-            let container = self.engine.containers_on(&name, false).await?.pop();
+            let container = self.users(&name, false).await?.pop();
             let name = container.map(|it| it.names.unwrap_or_default().concat());
             Ok(name.map(|it| format!("the container {}", it.trim_start_matches('/'))))
         }
@@ -303,10 +349,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("docker.sock");
         let server = tokio::spawn(serve_during_a_removal(UnixListener::bind(&socket).unwrap()));
-        let volumes = EngineVolumes {
-            engine: Engine::connect(socket.to_str().unwrap()).await.unwrap(),
-            state_dir: dir.path().to_owned(),
-        };
+        let engine = Engine::connect(socket.to_str().unwrap()).await.unwrap();
+        let volumes = EngineVolumes::new(&engine, dir.path());
         volumes.remove("data".to_owned()).await.unwrap();
         server.await.unwrap();
     }
