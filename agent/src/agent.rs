@@ -212,8 +212,10 @@ impl Agent {
             parts.spawn(stop.clone().run_until_cancelled_owned(guard).map(drop));
             let scrubs = storage.standbys.clone().scrub();
             parts.spawn(stop.clone().run_until_cancelled_owned(scrubs).map(drop));
-            let pins = pinning::follow_tasks(storage.clone(), handle.watch_tasks());
-            parts.spawn(stop.clone().run_until_cancelled_owned(pins).map(drop));
+            if storage.volumes.driver().needs_pins() {
+                let pins = pinning::follow_tasks(storage.clone(), handle.watch_tasks());
+                parts.spawn(stop.clone().run_until_cancelled_owned(pins).map(drop));
+            }
         }
         let sessions = Sessions {
             meter: meter.clone(),
@@ -310,8 +312,13 @@ impl Agent {
         self.on_stop = OnStop::Stop;
         let (executor, volumes) = (Arc::clone(&self.executor), self.volumes());
         self.stop().await;
-        if let Some(volumes) = volumes {
-            pinning::pin(&volumes, BTreeSet::new()).await;
+        if let Some(volumes) = volumes
+            && let Err(status) = volumes.driver().pin(BTreeSet::new()).await
+        {
+            tracing::warn!(
+                error = status.message(),
+                "cannot remove the container skep-volume-pin; remove it with `docker rm --force`"
+            );
         }
         executor.leave().await;
     }

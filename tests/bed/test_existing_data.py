@@ -118,24 +118,50 @@ def pinned_volumes(node: Node) -> list[str]:
     return node.run(f"{DOCKER} ps --no-trunc --filter label=skep.volume-pin --format {{{{.Mounts}}}}").split(",")
 
 
+def prune(node: Node) -> list[str]:
+    """Returns the words that Docker prints while it deletes all unused containers and volumes."""
+    node.run(f"{DOCKER} volume create unused")
+    # Docker 23 and later prune named volumes only with `--all`. Earlier versions lack that flag.
+    volumes = f"{DOCKER} volume prune --force"
+    words = node.run(f"{DOCKER} system prune --force; {volumes} --all || {volumes}").split()
+    assert "unused" in words
+    return words
+
+
 def test_a_prune_after_a_reboot_keeps_the_volume_of_a_service(cluster: Cluster, stack: Stack) -> None:
     node, volume = cluster.nodes[1], f"{stack.name}_data"
     stack.write("data", node)
     stack.ctl("deploy")
     stack.run("echo honey >/data/order")
     wait("the pin", lambda: volume in pinned_volumes(node))
-    node.run(f"{DOCKER} volume create unused")
     node.cut_power()
     node.boot().start_engine()
-    # Docker 23 and later prune named volumes only with `--all`. Earlier versions lack that flag.
-    prune = f"{DOCKER} volume prune --force"
-    pruned = node.run(f"{DOCKER} system prune --force; {prune} --all || {prune}").split()
+    pruned = prune(node)
     node.start_swarmd()
-    assert "unused" in pruned
     assert volume not in pruned
     assert wait("the task", lambda: stack.run("cat /data/order")) == "honey"
     cluster.docker(f"service rm {stack.service}")
     wait("the removal", lambda: node.run(f"{DOCKER} volume rm {volume}"), pause=1)
+
+
+def test_a_prune_keeps_a_moved_volume_that_has_had_no_task(cluster: Cluster, stack: Stack) -> None:
+    (source, node), volume = cluster.nodes, f"{stack.name}_data"
+    stack.write("data")
+    stack.ctl(f"volume create --node {source} {volume}")
+    stack.ctl("deploy")
+    stack.run("echo honey >/data/order")
+    stack.stop()
+    stack.ctl(f"volume move {volume} --to {node}")
+    wait("the pin", lambda: volume in pinned_volumes(node))
+    node.kill("swarmd", "TERM")
+    node.run(f"{DOCKER} stop $({DOCKER} ps --quiet --filter label=skep.volume-pin)")
+    node.start_swarmd()
+    wait("a new pin", lambda: volume in pinned_volumes(node))
+    assert volume not in prune(node)
+    stack.ctl(f"service scale {stack.service}=1")
+    assert stack.run("cat /data/order") == "honey"
+    stack.stop()
+    wait("the end of the pin", lambda: volume not in pinned_volumes(node))
 
 
 @pytest.mark.parametrize(("index", "source"), [(1, "data"), (1, "/opt/live"), (0, "/opt/live")])

@@ -11,8 +11,9 @@ use bollard::{
 };
 use skep_agent::{
     executor::{Executor as _, docker::unpin_volumes},
-    volumes::VolumeDriver,
+    volumes::{VolumeDriver, Volumes},
 };
+use skep_volumes::{TaskUse, Tasks};
 
 use crate::support::{Bench, bench, with};
 
@@ -28,6 +29,7 @@ fn owner(bench: &Bench) -> String {
 async fn new_volume(bench: &Bench) -> String {
     let request = VolumeCreateRequest {
         name: Some(skep_proto::id::random()),
+        driver: Some("local".to_owned()),
         ..Default::default()
     };
     bench.docker.create_volume(request).await.unwrap().name
@@ -120,4 +122,47 @@ async fn a_task_with_the_label_is_no_pin() {
     driver(&bench).pin(BTreeSet::new()).await.unwrap();
     assert_eq!(bench.containers(&task).await.len(), 1);
     controller.remove().await.unwrap();
+}
+
+struct NoTasks;
+
+impl Tasks for NoTasks {
+    fn all(&self) -> Vec<TaskUse> {
+        Vec::new()
+    }
+}
+
+#[tokio::test]
+async fn only_current_installed_content_awaits_its_first_task() {
+    let Some(bench) = bench().await else { return };
+    let with_state = async |generation: u64, outdated: bool| {
+        let name = new_volume(&bench).await;
+        let dir = bench.docker.inspect_volume(&name).await.unwrap().mountpoint;
+        let state =
+            serde_json::json!({"generation": generation, "staging_id": "", "outdated": outdated});
+        std::fs::write(format!("{dir}~state"), state.to_string()).unwrap();
+        name
+    };
+    let moved = with_state(1, false).await;
+    let others = [with_state(1, true).await, with_state(0, false).await];
+    let volumes = Volumes::new(driver(&bench), Arc::new(NoTasks));
+    volumes.remember("").await;
+    let awaiting = volumes.awaiting_first_task().await.unwrap();
+    assert!(
+        awaiting.contains(&moved),
+        "also after a start of the daemon"
+    );
+    assert!(!others.iter().any(|name| awaiting.contains(name)));
+
+    volumes.remember(&moved).await;
+    assert!(
+        !volumes
+            .awaiting_first_task()
+            .await
+            .unwrap()
+            .contains(&moved)
+    );
+    for name in others.into_iter().chain([moved]) {
+        volumes.remove(&name).await.unwrap();
+    }
 }

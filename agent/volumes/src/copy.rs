@@ -99,6 +99,12 @@ impl LocalCopy {
         }
     }
 
+    /// Whether a command has installed its content, and it is not outdated.
+    pub fn is_installed(&self) -> bool {
+        self.state()
+            .is_ok_and(|state| state.generation > 0 && !state.outdated)
+    }
+
     /// Returns the time at which a command has last chosen its content.
     pub fn installed_at(&self) -> Option<SystemTime> {
         beside(&self.dir, STATE).metadata().ok()?.modified().ok()

@@ -34,6 +34,11 @@ pub trait VolumeDriver: Send + Sync + 'static {
     /// Deletes a volume that no task uses.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), Status>>;
 
+    /// Whether other programs can delete volumes without asking the daemon.
+    fn needs_pins(&self) -> bool {
+        false
+    }
+
     /// Keeps other programs from deleting exactly these volumes as unused, also while the daemon does not run.
     fn pin(&self, names: BTreeSet<String>) -> BoxFuture<'_, Result<(), Status>> {
         let _ = names;

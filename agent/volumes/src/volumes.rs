@@ -184,14 +184,32 @@ impl Volumes {
                 } else {
                     volumes.driver.witness(&path)
                 };
-                if !(is_all && known.contains_key(&name))
-                    && let Ok(witness) = Witness::of(witness)
-                {
+                // Installed content stays unknown until its first task. Its generation shows if it is missing.
+                let is_skipped = is_all
+                    && (known.contains_key(&name) || LocalCopy::at(path.clone()).is_installed());
+                if !is_skipped && let Ok(witness) = Witness::of(witness) {
                     known.insert(name, witness);
                 }
             }
         })
         .await;
+    }
+
+    /// Returns the volumes whose content was moved or imported to this node, and that no task has got since.
+    ///
+    /// # Errors
+    /// Fails if the disk or the engine cannot be read.
+    pub async fn awaiting_first_task(&self) -> Result<BTreeSet<String>, Status> {
+        let (mut found, known) = (self.list("").await?, Arc::clone(&self.known));
+        blocking(move || {
+            found.retain(|volume| {
+                volume.is_local()
+                    && !known.has(&volume.name)
+                    && LocalCopy::at(volume.path.clone()).is_installed()
+            });
+            Ok(found.into_iter().map(|volume| volume.name).collect())
+        })
+        .await
     }
 
     /// Stops waiting for the disk of a volume.

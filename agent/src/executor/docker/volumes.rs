@@ -242,6 +242,10 @@ impl VolumeDriver for EngineVolumes {
         .boxed()
     }
 
+    fn needs_pins(&self) -> bool {
+        true
+    }
+
     fn pin(&self, mut names: BTreeSet<String>) -> BoxFuture<'_, Result<(), Status>> {
         async move {
             let _changing = self.changing.lock().await;
