@@ -53,7 +53,7 @@ pub(crate) fn sections(snapshot: &Snapshot) -> Value {
         front: Front::of(&proxies),
     };
     for route in table.routes.iter().filter(|route| route.fault.is_none()) {
-        if !writer.gives_way(route) {
+        if !writer.gives_way(route, &table) {
             writer.add_route(route);
         }
     }
@@ -73,7 +73,7 @@ fn closed() -> Value {
 
 impl Writer<'_> {
     /// Whether the next route gets the requests of this one for now. For a protected route, that is its barrier.
-    fn gives_way(&self, route: &Route<'_>) -> bool {
+    fn gives_way(&self, route: &Route<'_>, table: &Table<'_>) -> bool {
         match (route.address(), route.backend()) {
             // The service of the domain keeps a path until the new service for that path runs.
             (Some(address), Some(backend)) => {
@@ -84,6 +84,8 @@ impl Writer<'_> {
                 let found = self.backends.servers(backend, route.protocol);
                 found.task_ids.is_empty()
                     && found.servers.iter().all(|server| server.address.is_some())
+                    // The virtual IP of the domain reaches a new task before this file does, without the middlewares.
+                    && !table.falls_back_to_own_domain(route)
             }
             (_, None) => false,
         }

@@ -37,6 +37,20 @@ impl<'a> Table<'a> {
         })
     }
 
+    /// Whether a domain of an unprotected router's own service would get its requests if the router were not served.
+    pub fn falls_back_to_own_domain(&self, router: &Route<'_>) -> bool {
+        let mut lower = self.routes.iter().filter(|route| {
+            route.fault.is_none()
+                && route.priority < router.priority
+                && !route.hosts.is_disjoint(&router.hosts)
+        });
+        let next = lower.find(|route| match route.address() {
+            Some(_) => route.has_target_of(router),
+            None => route.rule == router.rule,
+        });
+        !router.is_protected() && next.is_some_and(|route| route.address().is_some())
+    }
+
     /// Returns each router or address that has a fault, once.
     pub fn faults(&self) -> impl Iterator<Item = (&Route<'a>, &Fault)> {
         let mut seen = BTreeSet::new();

@@ -156,3 +156,25 @@ fn a_password_is_hashed_and_a_missing_one_leaves_the_barrier() {
         "Host(`a.example`)"
     );
 }
+
+#[test]
+fn a_router_without_tasks_gives_way_except_to_the_domain_of_its_service() {
+    let is_served = |host: &str, more: &str| {
+        let labels = format!(
+            "traefik.enable=true|traefik.http.services.app.loadbalancer.server.port=80|\
+             traefik.http.routers.app.rule=Host(`{host}`)|traefik.http.routers.app.priority=100|{more}"
+        );
+        assert!(http(&labels, |_, _| {})["routers"]["web:app"].is_object());
+        let idle = http(&labels, |service, _| service.id = "idle".to_owned());
+        idle["routers"]["web:app"].is_object()
+    };
+    let page =
+        "traefik.http.routers.page.rule=Host(`a.example`)|traefik.http.routers.page.priority";
+    assert!(is_served("a.example", ""));
+    assert!(is_served("a.example", &format!("{page}=1")));
+    assert!(!is_served(
+        "a.example",
+        &format!("{page}=50|traefik.http.routers.page.service=noop@internal")
+    ));
+    assert!(!is_served("b.example", ""));
+}
