@@ -136,6 +136,7 @@ def test_a_prune_after_a_reboot_keeps_the_volume_of_a_service(cluster: Cluster, 
     wait("the pin", lambda: volume in pinned_volumes(node))
     node.cut_power()
     node.boot().start_engine()
+    wait("the engine", lambda: node.api("info", ENGINE))
     pruned = prune(node)
     node.start_swarmd()
     assert volume not in pruned
