@@ -75,6 +75,24 @@ def test_a_node_that_leaves_unpins_its_volumes(bed: Bed, is_stopped: bool) -> No
     assert not node.run(f"{pins} --all")
 
 
+def test_a_prune_without_an_engine_keeps_a_moved_volume_across_a_restart(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci", size=2).start()
+    source, node = cluster.nodes
+    source.run(f"swarmctl volume create --node {source} orders")
+    create_probe(cluster, "db", "--mount src=orders,dst=/data")
+    cluster.tasks("db")[0].run("echo honey >/data/order")
+    source.run("swarmctl service scale --detach db=0")
+    wait("the end of the task", lambda: not cluster.api("tasks"))
+    source.run(f"swarmctl volume move orders --to {node}")
+    node.kill("swarmd", "TERM")
+    node.start_swarmd()
+    wait("the node", lambda: node.run("docker volume create unused"))
+    assert "unused" in node.run("docker volume prune --force --all || docker volume prune --force")
+    assert node.run("docker volume ls --quiet") == "orders"
+    source.run("swarmctl service scale db=1")
+    assert cluster.tasks("db")[0].run("cat /data/order") == "honey"
+
+
 def test_a_node_that_has_not_stored_its_executor_waits_for_its_engine(bed: Bed) -> None:
     cluster, node, task = start(bed, "docker")
     node.kill("swarmd")

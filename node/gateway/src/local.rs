@@ -1,6 +1,6 @@
 //! The node that a gateway runs on: its membership in a cluster, and requests to change it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
@@ -106,6 +106,9 @@ pub trait NodeVolumes: Send + Sync {
 
     /// Returns the IDs of the tasks on the node that have a volume, also of those that have ended.
     fn tasks(&self, name: &str) -> Vec<String>;
+
+    /// Returns the volumes that were moved or imported to the node, and have had no task since.
+    async fn awaiting_first_task(&self) -> Result<BTreeSet<String>, Status>;
 }
 
 /// A change of the membership of a node.

@@ -1,6 +1,6 @@
 //! The interface through which the Docker API reads and changes the membership, the volumes and the containers of this node.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
@@ -124,6 +124,10 @@ impl NodeVolumes for Volumes {
 
     fn tasks(&self, name: &str) -> Vec<String> {
         self.0.tasks(name)
+    }
+
+    async fn awaiting_first_task(&self) -> Result<BTreeSet<String>, tonic::Status> {
+        self.0.awaiting_first_task().await
     }
 }
 

@@ -210,6 +210,7 @@ pub async fn prune(
     let all = flag(&filters, "all")?.unwrap_or(version < WITH_ALL);
     let (wanted, spared) = (filters.take_labels("label"), filters.take_labels("label!"));
     let (mut deleted, mut space, deadline) = (Vec::new(), 0, Instant::now() + LIMIT);
+    let awaiting_task = volumes.awaiting_first_task().await.map_err(failed)?;
     for volume in volumes.list("").await.map_err(failed)? {
         let is_chosen =
             has_labels(&volume, &wanted) && (spared.is_empty() || !has_labels(&volume, &spared));
@@ -217,6 +218,7 @@ pub async fn prune(
             && volume.is_local()
             && (all || volume.labels.contains_key(ANONYMOUS))
             && volumes.tasks(&volume.name).is_empty()
+            && !awaiting_task.contains(&volume.name)
         {
             let size = tokio::task::spawn_blocking(move || {
                 skep_volumes::content::size(&volume.path, deadline)
