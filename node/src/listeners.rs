@@ -70,6 +70,14 @@ impl Listeners {
             None => address::default(self.addr, peer).map_err(Error::Address),
         }
     }
+
+    /// Returns the address at which this machine reaches the listener, if the advertised IP address is that of a router.
+    pub(crate) fn behind_nat(&self) -> Option<SocketAddr> {
+        let advertised = self.advertised.as_ref()?.parse::<SocketAddr>().ok()?.ip();
+        let is_own = advertised.is_loopback() || address::own_ips().contains(&advertised);
+        // Linux treats a connection to the unspecified address as one to the loopback address.
+        (!is_own).then_some(self.addr)
+    }
 }
 
 /// Listens on the first usable address of the host in `addr`.

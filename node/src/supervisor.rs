@@ -201,6 +201,9 @@ impl Supervisor {
         peer: Option<&str>,
     ) -> Result<(), Error> {
         let addr = listeners.advertised(peer)?;
+        if let Some(listener) = listeners.behind_nat() {
+            self.tls.set_behind_nat(addr.clone(), listener);
+        }
         let node = self.tls.current().identity().node_id.clone();
         info!(node, addr, "starting manager");
         let started = Manager::start(manager::Config {

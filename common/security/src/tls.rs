@@ -2,9 +2,10 @@
 
 pub(crate) mod config;
 mod connect;
+mod hairpin;
 mod trust;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::Uri;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use connect::{check_address, connect};
+use hairpin::Hairpin;
 use trust::Trust;
 
 use crate::{Credentials, Dial, Error, Identity, TcpDial};
@@ -71,7 +73,7 @@ struct Inner {
     credentials: watch::Sender<Arc<Credentials>>,
     /// Trusted roots besides that of the credentials.
     trust: Mutex<Trust>,
-    dialer: Arc<dyn Dial>,
+    dialer: Arc<Hairpin>,
 }
 
 impl Tls {
@@ -87,9 +89,14 @@ impl Tls {
             inner: Arc::new(Inner {
                 credentials,
                 trust: Mutex::default(),
-                dialer,
+                dialer: Arc::new(Hairpin::new(dialer)),
             }),
         }
+    }
+
+    /// Declares that NAT leads from `advertised` to this node's `listener`. Its own connections go there directly if they must.
+    pub fn set_behind_nat(&self, advertised: String, listener: SocketAddr) {
+        self.inner.dialer.set(advertised, listener);
     }
 
     /// Returns the current credentials.
@@ -129,7 +136,8 @@ impl Tls {
         self.inner.trust.lock().configs(&self.current()).1
     }
 
-    pub(crate) fn dialer(&self) -> Arc<dyn Dial> {
+    /// Returns what opens the TCP connections.
+    pub fn dialer(&self) -> Arc<dyn Dial> {
         self.inner.dialer.clone()
     }
 

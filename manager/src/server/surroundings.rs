@@ -21,7 +21,7 @@ use skep_proto::{
 use skep_raft::Status as RaftStatus;
 use skep_security::Tls;
 use skep_store::Store;
-use tokio::{net::TcpStream, sync::watch, time::timeout};
+use tokio::{sync::watch, time::timeout};
 use tonic::{Request, Response, Status};
 
 /// The time in which a port must accept a connection.
@@ -72,8 +72,8 @@ impl SurroundingsService {
     }
 }
 
-async fn probe(port: PortProbe) -> PortProbe {
-    let error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(&port.addr)).await {
+async fn probe(tls: &Tls, port: PortProbe) -> PortProbe {
+    let error = match timeout(CONNECT_TIMEOUT, tls.dialer().dial(port.addr.clone())).await {
         Ok(Ok(_)) => String::new(),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no answer".to_owned(),
@@ -87,7 +87,7 @@ impl Surroundings for SurroundingsService {
         &self,
         _: Request<DescribeSurroundingsRequest>,
     ) -> Result<Response<ManagerSurroundings>, Status> {
-        let ports = join_all(self.ports().into_iter().map(probe)).await;
+        let ports = join_all(self.ports().into_iter().map(|port| probe(&self.tls, port))).await;
         let credentials = self.tls.current();
         let state_dir = std::path::absolute(&self.state_dir).unwrap_or_default();
         Ok(Response::new(ManagerSurroundings {
