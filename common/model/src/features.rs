@@ -104,6 +104,10 @@ pub const GROWTH: Feature = Feature("network-growth");
 /// The node inspects the listening sockets of its tasks. As a leader, it [checks](crate::reachability) all addresses.
 pub const CHECKS: Feature = Feature("checks");
 
+/// The node keeps [reserves](crate::reserve), and blocks [link-local addresses](crate::link_local). As a leader, it
+/// passes these settings on.
+pub const RESERVES: Feature = Feature("reserves");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -134,6 +138,7 @@ pub const ALL: &[Feature] = &[
     GROWTH,
     ROUTES,
     CHECKS,
+    RESERVES,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -5,6 +5,7 @@ pub mod address;
 mod devices;
 pub(crate) mod domain;
 mod hooks;
+pub(crate) mod link_local;
 pub(crate) mod schedule;
 pub mod scoped;
 pub(crate) mod socket;
@@ -18,6 +19,7 @@ use skep_proto::v1::{Annotations, ServiceSpec};
 use self::{
     address::Address,
     domain::Domain,
+    link_local::Block,
     schedule::{Concurrency, Missed},
     scoped::{Allow, CheckPath, Password, Port, Scheme, Scope, Scoped},
     socket::Socket,
@@ -30,7 +32,7 @@ pub use self::{
 };
 use crate::{
     constraint::Subject,
-    executor, features, machine, overlay,
+    disk_fault, executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
     service::container,
 };
@@ -47,6 +49,9 @@ pub const HAD_INGRESS: &str = "skep.had-ingress";
 
 /// The label of a cluster that was restored from a backup, with the time of that backup. It changes no node meanwhile.
 pub const RESTORED: &str = "skep.restored";
+
+/// The label of a cluster at the end of `swarmctl cluster reboot`. It is the default of [`REBALANCE`] meanwhile.
+pub const REBALANCING: &str = "skep.rebalancing";
 
 /// The start of the names of all labels.
 const PREFIX: &str = "skep.";
@@ -223,6 +228,12 @@ settings! {
         "Skep nodes and stock engines share networks.";
     ENCRYPT: bool = "skep.encrypt-networks", Cluster,
         "All overlay networks are encrypted.";
+    RESERVE: bool = "skep.reserve", Cluster | Node,
+        "Nodes keep [memory, processes and disk space](small-servers.md#reserves) from containers. The cluster's value is the default of all nodes.";
+    BLOCK_LINK_LOCAL: Block = "skep.link-local.block", Cluster,
+        "The containers of these stacks reach no [link-local addresses](users.md#link-local-addresses).";
+    LINK_LOCAL_STACKS: Vec<String> = "skep.link-local.allow", Cluster,
+        "The containers of these stacks reach link-local addresses all the same. A name can end with `*`.";
     ADDRESS: IpAddr = "skep.data-path-addr", Node,
         "Other nodes reach the overlay networks of the node at this address instead of its usual one.";
     LOG_SPACE: Size = "skep.logs.space", Node,
@@ -233,7 +244,7 @@ settings! {
 pub const HOOKS: [&str; 2] = [POST_START.name, PRE_STOP.name];
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 19] = [
+pub const REPORTED: [(&str, &str); 22] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -253,6 +264,18 @@ pub const REPORTED: [(&str, &str); 19] = [
     (
         executor::DISK_LOW,
         "a directory whose disk has less than 10% free space",
+    ),
+    (
+        disk_fault::NODE_DISK,
+        "`stalled`, `read-only` or `failing`, and a directory on such a disk with its state, containers or volumes",
+    ),
+    (
+        disk_fault::DIRECTORY_DISK,
+        "the same for a disk that only has host directories of tasks",
+    ),
+    (
+        "skep.shortage.",
+        "with `memory`, `processes` or `disk`: the service that uses it up",
     ),
     (
         executor::FEW_DESCRIPTORS,

@@ -22,6 +22,10 @@ pub use self::{
 pub enum Ended {
     /// The kernel has killed it at its limit of memory. The text follows the exit code.
     OutOfMemory,
+    /// The kernel has killed it because its node had no memory left. The text follows the exit code.
+    NodeOutOfMemory,
+    /// Its node has killed it because its own files filled the disk. The text follows the exit code.
+    FilledDisk,
     /// Its node has changed, and no longer suits it.
     Constraints,
 }
@@ -34,6 +38,8 @@ impl Ended {
     pub const fn text(self) -> &'static str {
         match self {
             Self::OutOfMemory => ": it used more memory than its limit",
+            Self::NodeOutOfMemory => ": its server ran out of memory",
+            Self::FilledDisk => ": its files outside of volumes filled the disk of its server",
             Self::Constraints => "assigned node no longer meets constraints",
         }
     }

@@ -13,7 +13,13 @@ impl Ended {
         if error.contains(Self::OUT_OF_MEMORY_IN_ENGINE) {
             return Some(Self::OutOfMemory);
         }
-        let mut all = [Self::OutOfMemory, Self::Constraints].into_iter();
+        let mut all = [
+            Self::OutOfMemory,
+            Self::NodeOutOfMemory,
+            Self::FilledDisk,
+            Self::Constraints,
+        ]
+        .into_iter();
         all.find(|reason| error.contains(reason.text()))
     }
 }

@@ -366,7 +366,7 @@ impl Container {
         };
         let mut state = json!({
             "Status": self.state(), "Running": self.is_running(), "Paused": false, "Restarting": false, "Dead": false,
-            "OOMKilled": Ended::of(&task.status().err) == Some(Ended::OutOfMemory),
+            "OOMKilled": matches!(Ended::of(&task.status().err), Some(Ended::OutOfMemory | Ended::NodeOutOfMemory)),
             "Pid": self.local.process.map_or(0, |it| it.0), "ExitCode": self.exit_code(), "Error": "",
             "StartedAt": at(self.started_at(), self.phase != Phase::Created),
             "FinishedAt": at(self.changed_at(), self.phase == Phase::Exited),
