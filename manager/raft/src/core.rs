@@ -191,7 +191,7 @@ impl Core {
     /// Reports that the append with this number, and all earlier ones, are durable.
     pub fn persisted(&mut self, number: u64) {
         self.persisted = number;
-        self.stalled_ticks = 0;
+        self.set_stalled_ticks(0);
         self.replica.persisted(number);
     }
 

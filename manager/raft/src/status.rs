@@ -19,6 +19,8 @@ pub struct Status {
     /// Whether this member leads and its store accepts writes, because it has applied all entries of
     /// earlier leaders.
     pub leading: bool,
+    /// Whether the log writes of this member are stalled, so that its store falls behind.
+    pub is_stalled: bool,
     /// All members, ordered by Raft ID. Their status says which one leads, and whether the last message
     /// to each has arrived.
     pub members: Vec<v1::RaftMember>,

@@ -23,7 +23,7 @@ enum Outcome {
 use Outcome::{Mended, Named};
 
 /// The beginnings of the paths in a state directory.
-const FILES: [(&str, Outcome); 19] = [
+const FILES: [(&str, Outcome); 20] = [
     ("addresses.json", Named("delete it")),
     ("advertised", Mended),
     ("audit/", Mended),
@@ -42,6 +42,7 @@ const FILES: [(&str, Outcome); 19] = [
     ("raft/format", Named("restore")),
     ("raft/segment-", Named("restore")),
     ("raft/snapshot-", Named("restore")),
+    ("raft/spare", Mended),
     ("swarmd.lock", Mended),
 ];
 

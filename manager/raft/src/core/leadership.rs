@@ -76,16 +76,30 @@ impl Core {
         }
     }
 
+    /// Whether the log writes of this member are stalled, so that its store falls behind.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled_ticks > MAX_STALLED_TICKS
+    }
+
+    pub(super) fn set_stalled_ticks(&mut self, ticks: usize) {
+        let was_stalled = self.is_stalled();
+        self.stalled_ticks = ticks;
+        self.status_changed |= was_stalled != self.is_stalled();
+    }
+
     /// Transfers leadership if the disk of this leader stalls.
     pub(super) fn transfer_if_stalled(&mut self) {
         if self.persisted >= self.appended {
-            self.stalled_ticks = 0;
-            return;
+            return self.set_stalled_ticks(0);
         }
-        self.stalled_ticks += 1;
-        let is_stalled = self.stalled_ticks > MAX_STALLED_TICKS;
-        // If no other member can take over, this one continues to lead.
-        if is_stalled && !self.replica.is_transferring() && self.transfer().is_ok() {
+        self.set_stalled_ticks(self.stalled_ticks + 1);
+        // An election needs a majority that can store its votes. Without one, this member continues to lead, so that
+        // it can still answer reads and renew leases.
+        if self.is_stalled()
+            && self.replica.has_healthy_majority()
+            && !self.replica.is_transferring()
+            && self.transfer().is_ok()
+        {
             tracing::warn!(
                 ticks = self.stalled_ticks,
                 "log writes are stalled; transferring leadership"
@@ -93,16 +107,19 @@ impl Core {
         }
     }
 
-    /// Asks the voter that has been reachable for the longest time to take over.
+    /// Asks a voter with all committed entries to take over. It chooses the one that has been reachable for the longest time.
     fn transfer(&mut self) -> Result<(), Error> {
         if !self.replica.role().leads {
             return Err(Error::NotLeader);
         }
         let (members, learners) = (self.replica.members(), self.replica.learners());
         let voters = members.keys().filter(|id| !learners.contains(id));
+        // A member whose disk stalls is reachable too.
+        let current = voters.clone().filter(|id| self.replica.has_committed(**id));
         let to = self
             .peers
-            .longest_reachable(voters.copied())
+            .longest_reachable(current.copied())
+            .or_else(|| self.peers.longest_reachable(voters.copied()))
             .ok_or(Error::HandOver)?;
         self.replica.transfer_leader(to);
         Ok(())

@@ -214,7 +214,8 @@ impl SegmentLog {
         if let (Some(segment), Some(last)) = (self.segments.back_mut(), entries.last()) {
             segment.last = segment.last.max(last.index);
         }
-        if self.at > self.size / 2 && self.free() == 0 {
+        // The spare is also the reserve with which a manager can stop the task that has filled its disk.
+        if self.free() == 0 {
             self.spare.begin(self.next_size());
         }
         Ok(())

@@ -77,6 +77,7 @@ impl Node {
                 .find(|member| member.raft_id == role.leader)
                 .cloned(),
             leading: self.core.leading().is_some(),
+            is_stalled: self.core.is_stalled(),
             moved: self.moved_members(),
             pending_members: self.introduced().cloned().chain(joining).collect(),
             members,

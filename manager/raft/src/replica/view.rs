@@ -83,6 +83,20 @@ impl Replica {
         progress.map_or(0, |progress| progress.matched)
     }
 
+    /// Whether a peer of this leader has stored all committed entries.
+    pub(crate) fn has_committed(&self, peer: u64) -> bool {
+        self.matched(peer) >= self.node.raft.raft_log.committed
+    }
+
+    /// Whether a majority of the voters stores the entries of this leader, without the leader itself.
+    pub(crate) fn has_healthy_majority(&self) -> bool {
+        let peers = self.voters().iter().filter(|id| **id != self.raft_id());
+        let durable = self.node.raft.raft_log.persisted;
+        let is_ahead =
+            |id: &&u64| self.matched(**id) > durable || self.matched(**id) == self.last_index();
+        peers.filter(is_ahead).count() > self.voters().len() / 2
+    }
+
     /// Returns the number of entries in memory.
     #[cfg(test)]
     pub(super) fn entries(&self) -> u64 {

@@ -67,6 +67,58 @@ async fn r15_a_leader_whose_disk_stalls_transfers_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_goes_only_to_a_member_whose_disk_writes() {
+    let gate = Gate::default();
+    let _open = OpenOnDrop(gate.clone());
+    let disk = gate.clone();
+    let mut cluster = Cluster::start(1).await;
+    cluster
+        .add_with(Some(Box::new(HookedLog::new(move || disk.pass()))))
+        .await;
+    cluster.add().await;
+    cluster.write("before").await;
+    cluster.everyone_has("before").await;
+    gate.set(true);
+    cluster.write("meanwhile").await;
+    cluster
+        .wait("the stall is noticed", |cluster| {
+            cluster.managers[1].status().is_stalled
+        })
+        .await;
+    cluster.managers[0]
+        .raft()
+        .transfer_leadership()
+        .await
+        .unwrap();
+    assert_eq!(cluster.leader().await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_leader_without_a_healthy_majority_keeps_answering_reads() {
+    let gate = Gate::default();
+    let _open = OpenOnDrop(gate.clone());
+    let disk = gate.clone();
+    let mut cluster = Cluster::start_with(HookedLog::new(move || disk.pass())).await;
+    cluster.add().await;
+    cluster.write("before").await;
+    cluster.everyone_has("before").await;
+    gate.set(true);
+    let store = cluster.managers[0].store.clone();
+    let create = |tx: &mut skep_store::Tx| tx.create(node_object("stuck")).map(drop);
+    let stuck = tokio::spawn(async move { store.update::<_, skep_store::Error>(create).await });
+    cluster
+        .wait("the stall is noticed", |cluster| {
+            cluster.managers[0].status().is_stalled
+        })
+        .await;
+    // This time shows that no transfer follows.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.managers[0].raft().reader().barrier().await.unwrap();
+    gate.set(false);
+    stuck.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "the log has a thread of its own")]
 async fn r23_slow_disks_under_a_thousand_writes_do_not_make_leaders_flap() {
     const SYNC: Duration = Duration::from_millis(60);
