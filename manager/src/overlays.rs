@@ -142,10 +142,10 @@ impl overlays_server::Overlays for Overlays {
         let messages = stream::unfold(opened.ok_or_else(ended)??, |mut stream| async move {
             Some((Ok(stream.next().await?), stream))
         });
-        // A manager that is cut off would stay silent while the table changes.
+        // A manager that is cut off or cannot write its log would stay silent while the table changes.
         let end = async move {
-            let is_cut_off = status.wait_for(|status| status.leader.is_none());
-            cancel.run_until_cancelled(is_cut_off).await;
+            let is_behind = status.wait_for(|status| status.leader.is_none() || status.is_stalled);
+            cancel.run_until_cancelled(is_behind).await;
         };
         let last = stream::once(ready(Err(ended())));
         Ok(Response::new(messages.take_until(end).chain(last).boxed()))

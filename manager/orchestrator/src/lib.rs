@@ -33,6 +33,7 @@ pub mod image_copies;
 pub mod image_needs;
 pub mod images;
 pub mod leftovers;
+mod link_local;
 pub mod live_move;
 pub mod machines;
 pub mod network_keys;

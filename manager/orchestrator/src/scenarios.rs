@@ -3,6 +3,7 @@
 mod compose;
 mod conflicts;
 mod endings;
+mod health;
 mod images;
 mod lineage;
 mod live_moves;

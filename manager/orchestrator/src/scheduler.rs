@@ -23,8 +23,8 @@ mod model;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skep_proto::v1::{GenericResource, Node, Service, TaskState, task_spec::Runtime};
-use skep_store::{By, Kind, Snapshot, Task};
+use skep_proto::v1::{Cluster, GenericResource, Node, Service, TaskState, task_spec::Runtime};
+use skep_store::{AnyObject, By, Change, Kind, Snapshot, Task};
 
 use self::{
     candidates::Kinds,
@@ -42,7 +42,7 @@ pub(super) use self::{
     single::{Choice, assign, choose, spreads_evenly, would_leave_for},
 };
 use crate::standbys::require_lease;
-use skep_model::{machine, placement::Strategy, reason, volume};
+use skep_model::{labels::RESERVE, machine, placement::Strategy, reason, volume};
 
 use super::facts;
 use crate::{
@@ -177,6 +177,11 @@ impl Scheduler {
                 {
                     self.nodes.touch(&NodeId::new(swarmd));
                 }
+            }
+            if changes_reserves(change) {
+                view.snapshot
+                    .all::<Node>()
+                    .for_each(|node| self.nodes.touch(NodeId::of(node)));
             }
             has_new |= matches!(
                 change.object().kind(),
@@ -393,6 +398,7 @@ impl Scheduler {
         plan.together(|plan| {
             if self.ledger.record(view.snapshot, &mut assigned, plan) {
                 require_lease(view.snapshot, &mut assigned);
+                crate::link_local::mark(view.snapshot, &mut assigned);
                 plan.update(assigned);
                 self.sides.assign(&task, &node);
                 self.assigned.push((task, NodeId::of(&node).clone()));
@@ -500,4 +506,12 @@ fn refuse(task: &Arc<Task>, reason: &reason::Waiting, now: Time, plan: &mut Plan
         status.timestamp = Some(now.into());
         plan.update(task);
     }
+}
+
+/// Whether a change of the cluster changes the memory that nodes have for tasks.
+fn changes_reserves(change: &Change) -> bool {
+    let setting =
+        |object: &AnyObject| RESERVE.get(&object.get::<Cluster>()?.spec().annotations().labels);
+    change.object().kind() == Kind::Cluster
+        && setting(change.object()) != change.old().and_then(setting)
 }

@@ -7,6 +7,7 @@
 mod backlog;
 mod context;
 mod demand;
+mod evacuation;
 mod exchange;
 pub mod explain;
 mod global;
@@ -35,8 +36,6 @@ use skep_proto::v1::{Node, Resource, Service, TaskState};
 use skep_store::{By, Kind, Object as _, Task};
 
 pub use warnings::warnings;
-
-use skep_model::labels::Settings;
 
 use self::{
     backlog::Backlog,
@@ -135,7 +134,7 @@ impl Reconciler for Services {
                 snapshot: view.snapshot,
                 cluster,
                 service,
-                settings: Settings::of(service.spec()),
+                settings: context::settings(service, cluster),
                 sides: &sides,
                 now: view.now,
             });
@@ -186,8 +185,8 @@ impl Services {
         if matches!(view.trigger, Trigger::Timer) {
             return Some(scopes);
         }
-        let policies =
-            changed::<skep_proto::v1::Cluster>(view)?.map(|it| Policy::of_spec(it.spec()));
+        let policies = changed::<skep_proto::v1::Cluster>(view)?
+            .map(|it| (Policy::of_spec(it.spec()), context::is_rebalancing(it)));
         if Vec::from_iter(policies).windows(2).any(|it| it[0] != it[1]) {
             return None;
         }
@@ -294,7 +293,9 @@ impl Services {
                     };
                     plan_slot(context, slot, &mut allowance, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
-                    let is_leaving = slot.live().any(|task| restart::is_leaving(context, task));
+                    let is_leaving = slot.live().any(|task| {
+                        restart::is_leaving(context, task) || evacuation::is_stranded(context, task)
+                    });
                     (!is_outdated && !is_leaving).then(|| (scope.clone(), plan))
                 }
                 None if slots.is_empty() && !is_needed => Some((scope.clone(), plan)),

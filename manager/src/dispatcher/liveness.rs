@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use super::{registry::Lapse, term::Term};
-use crate::{batch::write_all, metrics::COUNTERS};
+use crate::{batch::write_all, commit::newest, metrics::COUNTERS};
 
 const UNKNOWN: &str = r#"Node moved to "unknown" state due to leadership change in cluster"#;
 const DOWN: &str = "heartbeat failure";
@@ -56,7 +56,11 @@ pub(super) async fn mark_down(term: &Term) {
         let period = term.period();
         let due = Instant::now() + term.next_expiry().unwrap_or(period).min(period / 2);
         let _ = timeout_at(due, term.earlier.notified()).await;
-        // A leader that was frozen or cut off cannot tell which nodes have sent heartbeats.
+        // While the disk stalls, no node can finish a registration. This waits for the same writes, if there are any.
+        if newest(&term.store).await.is_err() {
+            return;
+        }
+        // A leader that was frozen, stalled or cut off cannot tell which nodes have sent heartbeats.
         if due.elapsed() > period || is_cut_off(&term.members.borrow()) {
             term.postpone();
         }

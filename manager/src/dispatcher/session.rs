@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prost::Message as _;
+use skep_model::{labels::RESERVE, reserve};
 use skep_proto::v1::{
     Cluster, Node, NodeDescription, Peer, RaftMember, SessionMessage, WeightedPeer,
     node_status::State,
@@ -232,9 +233,15 @@ impl Session {
 
     /// Returns a message with the current state. All fields are always set.
     fn message(&self) -> SessionMessage {
+        let mut node = Node::clone(&self.node);
+        // An agent does not see the cluster object, so it receives the cluster's default as its own label.
+        if let Some(is_on) = reserve::setting(&node, Some(&self.cluster)) {
+            let labels = &mut node.spec_mut().annotations_mut().labels;
+            labels.insert(RESERVE.name.to_owned(), is_on.to_string());
+        }
         SessionMessage {
             session_id: self.handle.session_id.clone(),
-            node: Some(Node::clone(&self.node)),
+            node: Some(node),
             managers: self.managers.clone(),
             network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
             root_ca: self.cluster.root_ca().ca_cert.clone(),

@@ -45,6 +45,11 @@ impl Freshness {
 
     /// Waits until the store has the writes that were committed before the call.
     pub async fn wait(&self) -> Result<(), Status> {
+        if self.status.borrow().is_stalled {
+            return Err(Status::unavailable(
+                "the disk of this manager is stalled; ask another manager",
+            ));
+        }
         let reason = match timeout(CATCH_UP, Box::pin(self.catch_up())).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error.message().to_owned(),

@@ -226,3 +226,20 @@ fn a_service_can_wait_longer_for_a_lost_node() {
         .any(|task| task.desired_state() == TaskState::Ready);
     assert!(!held);
 }
+
+#[test]
+fn the_end_of_a_reboot_rebalances_the_services_that_do_not_refuse_it() {
+    for (own, expected) in [(None, 2), (Some("false"), 1)] {
+        let mut world = world(1, 2);
+        own.inspect(|value| label(&mut world, labels::REBALANCE.name, value));
+        world.create(node("n1"));
+        world.rest();
+        assert_eq!(by_node(&world).len(), 1);
+        world.change::<Cluster>("cluster", |cluster| {
+            let labels = &mut cluster.spec_mut().annotations_mut().labels;
+            labels.insert(labels::REBALANCING.to_owned(), true.to_string());
+        });
+        world.rest();
+        assert_eq!(by_node(&world).len(), expected);
+    }
+}

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skep_model::{
-    executor, features, labels,
+    disk_fault, executor, features, labels,
     reason::Hold,
     volume::standby::{LEASE, MARGIN},
 };
@@ -15,6 +15,7 @@ use skep_store::Task;
 
 use super::{
     SECOND,
+    health::{report, stall},
     volumes::{commit, nodes, world},
 };
 use crate::{
@@ -346,6 +347,58 @@ fn a_node_that_is_lost_during_a_restart_delay_fails_over_unless_it_has_shut_down
             fails_over
         );
     }
+}
+
+#[test]
+fn a_faulty_disk_costs_the_lease_only_if_a_healthy_standby_can_take_over() {
+    let (mut world, ids) = with_lease();
+    let target = protected(&world)
+        .standby(&world.snapshot())
+        .unwrap()
+        .node_id
+        .clone();
+    report(
+        &mut world,
+        "n0",
+        disk_fault::DIRECTORY_DISK,
+        Some("stalled /srv/backups"),
+    );
+    assert_eq!(duty(&world), Duty::Nothing);
+    stall(&mut world, "n0");
+    stall(&mut world, &target);
+    assert!(is_impossible(&world, "cannot run the tasks"));
+    report(&mut world, &target, disk_fault::NODE_DISK, None);
+    assert_eq!(duty(&world), Duty::Revoke(ids.clone()));
+
+    let orphans = protected(&world).orphan_tasks(&world.snapshot(), world.now());
+    commit(&mut world, orphans);
+    for _ in 0..2 {
+        protected(&world)
+            .check_failover(&world.snapshot(), &ids, world.now())
+            .unwrap();
+        world.settle();
+    }
+    fail_over(&mut world);
+    assert_eq!(nodes(&world), [target]);
+}
+
+#[test]
+fn a_faulty_disk_fails_over_a_crashed_task_but_not_a_stopped_service() {
+    let (mut world, ids) = with_lease();
+    stall(&mut world, "n0");
+    world.change::<Task>(&ids[0], |task| {
+        task.status_mut().set_state(TaskState::Failed)
+    });
+    world.pass(10 * SECOND);
+    assert_eq!(duty(&world), Duty::Revoke(Vec::new()));
+    world.scale(0);
+    world.rest();
+    let duties = standbys::protected(&world.snapshot()).into_iter();
+    assert!(
+        duties
+            .map(|volumes| volumes.duty(&world.snapshot(), world.now()))
+            .all(|duty| duty == Duty::Nothing)
+    );
 }
 
 #[test]

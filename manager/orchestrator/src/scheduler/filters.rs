@@ -5,8 +5,9 @@ use std::cmp::Reverse;
 use skep_model::{
     ability::Ability,
     constraint::{self, Constraint, Subject, go_architecture},
+    disk_fault,
     executor::{self, Image},
-    features::ISOLATION,
+    features::{ISOLATION, RESERVES},
 };
 use skep_proto::v1::{Node, Platform, Resources, node_spec::Availability};
 use skep_store::{Snapshot, Task};
@@ -20,6 +21,7 @@ use super::{
 };
 use crate::{
     ids::{NodeId, ServiceId},
+    link_local,
     networks::{
         policy::{Demands, Policy},
         sides::Home,
@@ -31,6 +33,7 @@ use crate::{
 pub(super) enum Filter {
     Available,
     Ready,
+    DiskFault,
     Resource,
     Plugin,
     Executor,
@@ -39,6 +42,7 @@ pub(super) enum Filter {
     Platform,
     Overlay,
     Version,
+    LinkLocal,
     Volume,
     HostPort,
     MaxReplicas,
@@ -48,9 +52,10 @@ pub(super) enum Filter {
 }
 
 impl Filter {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 18] = [
         Self::Available,
         Self::Ready,
+        Self::DiskFault,
         Self::Resource,
         Self::Plugin,
         Self::Executor,
@@ -59,6 +64,7 @@ impl Filter {
         Self::Platform,
         Self::Overlay,
         Self::Version,
+        Self::LinkLocal,
         Self::Volume,
         Self::HostPort,
         Self::MaxReplicas,
@@ -77,6 +83,7 @@ impl Filter {
             Self::Available => on("no answer from the container engine"),
             Self::Ready if n == 1 => "1 node not available for new tasks".to_owned(),
             Self::Ready => format!("{n} nodes not available for new tasks"),
+            Self::DiskFault => on("a disk that cannot write"),
             Self::Resource => on("insufficient resources"),
             Self::Plugin => on("missing plugin"),
             Self::Executor => on("no executor for the image"),
@@ -88,6 +95,7 @@ impl Filter {
                 "swarmd too old for the label {}",
                 executor::STOP_WHEN_ISOLATED
             )),
+            Self::LinkLocal => on("no current swarmd to block link-local addresses"),
             Self::Volume => on("an outdated or busy copy of a volume"),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
@@ -146,6 +154,7 @@ pub(super) struct Needs {
     networks: Demands,
     home: Home,
     stops_when_isolated: bool,
+    blocks_link_local: bool,
     /// The nodes whose copies of its volumes it must not use.
     closed: Vec<NodeId>,
     /// Whether its slot or its data has chosen the node.
@@ -160,6 +169,7 @@ impl Needs {
         Self {
             label_rules: LabelRules::of(task, snapshot),
             networks: Demands::of_task(Policy::of(snapshot), task),
+            blocks_link_local: link_local::must_block(snapshot, task),
             ..Self::of(task)
         }
     }
@@ -186,6 +196,7 @@ impl Needs {
             home: Home::Anywhere,
             stops_when_isolated: (task.service_annotations().labels)
                 .contains_key(executor::STOP_WHEN_ISOLATED),
+            blocks_link_local: false,
             closed: Vec::new(),
             is_pinned: false,
             needs_room: false,
@@ -214,11 +225,13 @@ impl Needs {
     /// Whether an engine takes such tasks for its machine. If the `swarmd` took them too, the machine would give its
     /// resources and ports twice.
     fn suits(&self, engine: &NodeInfo) -> bool {
-        use Filter::{Ability, Constraint, Executor, Overlay, Platform, Plugin};
+        use Filter::{Ability, Constraint, Executor, LinkLocal, Overlay, Platform, Plugin};
         engine.node.spec().availability() == Availability::Active
-            && [Plugin, Executor, Ability, Constraint, Platform, Overlay]
-                .into_iter()
-                .all(|it| self.passes(it, engine))
+            && [
+                Plugin, Executor, Ability, Constraint, Platform, Overlay, LinkLocal,
+            ]
+            .into_iter()
+            .all(|it| self.passes(it, engine))
     }
 
     /// Returns the reason why a node with overlay networks cannot have those of the task.
@@ -258,6 +271,7 @@ impl Needs {
                 description.and_then(executor::unavailable).is_none()
             }
             Filter::Ready => info.is_ready(),
+            Filter::DiskFault => !disk_fault::is_reported(&info.node),
             Filter::Resource => {
                 let reservations = self.reservations.as_ref();
                 reservations.is_none_or(|wanted| info.free.has(wanted))
@@ -278,6 +292,7 @@ impl Needs {
             Filter::Platform => self.platforms.is_empty() || self.supports_platform(info),
             Filter::Overlay => self.overlay_obstacle(&info.node).is_none(),
             Filter::Version => !(self.stops_when_isolated && ISOLATION.needs_upgrade(&info.node)),
+            Filter::LinkLocal => !self.blocks_link_local || RESERVES.is_on(&info.node),
             Filter::Volume => !self.closed.contains(info.id()),
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {

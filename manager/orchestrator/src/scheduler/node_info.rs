@@ -72,10 +72,13 @@ impl NodeInfo {
 
     /// Creates the view of a node and its machine, without tasks.
     pub fn idle(snapshot: &Snapshot, node: &Arc<Node>) -> Self {
-        Self {
+        let mut info = Self {
             engine: engine_of(snapshot, node).map(|it| Box::new(Self::new(it.clone()))),
             ..Self::new(node.clone())
-        }
+        };
+        info.free.memory_bytes -=
+            skep_model::reserve::withheld_memory(node, crate::facts::cluster(snapshot));
+        info
     }
 
     /// Creates the view of a node with its tasks.

@@ -135,6 +135,8 @@ impl Scheduler {
             {
                 return Decision::Wait(Reason::EarlierTask(info.name().to_owned()));
             }
+            let is_temporary =
+                is_full || matches!(obstacle, Some(Filter::DiskFault | Filter::LinkLocal));
             match obstacle {
                 None if *tie > Tie::Preferred || is_reliable(info) => {
                     return Decision::Place(place);
@@ -150,7 +152,7 @@ impl Scheduler {
                         },
                     );
                 }
-                Some(filter) if *tie == Tie::Bound || *tie == Tie::Earlier && is_full => {
+                Some(filter) if *tie == Tie::Bound || *tie == Tie::Earlier && is_temporary => {
                     let details =
                         advice::explain(filter.explain(1), needs, std::slice::from_ref(info));
                     let replaces = advice::replaces(task, needs, snapshot, &self.nodes);

@@ -33,6 +33,25 @@ pub(super) struct Context<'a> {
     pub now: Time,
 }
 
+/// Whether services are rebalanced unless they say otherwise.
+pub(super) fn is_rebalancing(cluster: &Cluster) -> bool {
+    cluster
+        .spec()
+        .annotations()
+        .labels
+        .contains_key(labels::REBALANCING)
+}
+
+/// Returns the settings of a service, with the defaults of the cluster.
+pub(super) fn settings(service: &Service, cluster: Option<&Cluster>) -> Settings {
+    let (own, spec) = (Settings::of(service.spec()), service.spec());
+    let is_default = cluster.is_some_and(is_rebalancing) && !is_job(spec);
+    let rebalance = labels::REBALANCE
+        .get(&spec.annotations().labels)
+        .unwrap_or(is_default);
+    Settings { rebalance, ..own }
+}
+
 impl<'a> Context<'a> {
     /// Returns the context of one service that is looked at by itself.
     pub fn new(snapshot: &'a Snapshot, service: &'a Service, sides: &'a Sides, now: Time) -> Self {
@@ -40,7 +59,7 @@ impl<'a> Context<'a> {
             snapshot,
             cluster: facts::cluster(snapshot),
             service,
-            settings: Settings::of(service.spec()),
+            settings: settings(service, facts::cluster(snapshot)),
             sides,
             now,
         }

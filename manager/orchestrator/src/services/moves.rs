@@ -1,5 +1,5 @@
-//! Moves of running tasks to other nodes: away from drained nodes and, if the service asks for it, to nodes
-//! that have joined or returned.
+//! Moves of running tasks to other nodes: away from drained nodes and faulty disks and, if the service asks for it,
+//! to nodes that have joined or returned.
 //!
 //! A move is done like an update: at most `parallelism` slots at a time, and in the order that the update
 //! settings of the service request. So a drained node never takes a service down. If there is no room
@@ -12,7 +12,7 @@ use skep_store::Task;
 
 use super::{
     context::Context,
-    exchange,
+    evacuation, exchange,
     global::Requirements,
     restart::{self, has_left, is_leaving},
     slots::Slot,
@@ -66,6 +66,9 @@ pub(super) fn plan(
     plan: &mut Plan,
 ) -> bool {
     let mut moves = Moves::of(context, slots);
+    if moves.waiting.is_empty() {
+        moves.waiting = evacuation::due(context, slots, plan);
+    }
     // With `rebalance`, planning is never done: a change in any slot can make another move necessary.
     let is_done = moves.waiting.is_empty()
         && moves.moving.is_empty()

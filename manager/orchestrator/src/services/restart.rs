@@ -12,6 +12,7 @@ use skep_store::Task;
 
 use super::{
     context::Context,
+    evacuation::is_stranded,
     joining::{joins_network, serving_until_allocated},
     new_task::new_task_like,
     slots::{Slot, tasks_in},
@@ -229,7 +230,7 @@ pub(super) fn is_long_delayed(context: &Context<'_>, slot: &Slot<'_>, task: &Tas
 }
 
 pub(super) fn may_run(context: &Context<'_>, task: &Task) -> bool {
-    is_on_node(task) && !is_down(node_of(context.snapshot, task))
+    is_on_node(task) && !is_down(node_of(context.snapshot, task)) && !is_stranded(context, task)
 }
 
 /// Returns the time until which a task with the desired state READY must wait. `None` if it may

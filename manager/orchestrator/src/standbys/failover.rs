@@ -1,15 +1,16 @@
 //! The conditions of an automatic failover.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use skep_model::{
+    disk_fault,
     executor::unavailable,
     features::EARLY_LEASES,
     volume::standby::{MANAGERS, NEEDS_LEASE, age},
 };
 use skep_proto::{
     skep::{PointSource, StandbyPoint},
-    v1::{Node, NodeRole, TaskState},
+    v1::{Node, NodeRole, Service, TaskState},
 };
 use skep_store::{By, Snapshot, Task};
 
@@ -20,7 +21,7 @@ use super::{
     records::{Standby, all, change, overlaps},
 };
 use crate::{
-    facts::{created_at, is_down, is_on_node, is_over, state, status_at},
+    facts::{created_at, is_down, is_live, is_on_node, is_over, state, status, status_at},
     reconciler::Plan,
     time::Time,
     volumes::{self, Switch},
@@ -37,6 +38,9 @@ pub enum Duty {
     Fence(Vec<String>),
     /// The node is lost. The failover is safe when the leases of these tasks have ended.
     FailOver(Vec<String>),
+    /// The node answers, but its disk cannot write. The leases of these tasks must end for a failover, if the standby
+    /// is recent enough.
+    Revoke(Vec<String>),
 }
 
 impl Protected {
@@ -122,11 +126,9 @@ impl Protected {
             Some(Ok(standby)) => standby,
         };
         let is_recorded = |task: &Task| standby.fenced_task_ids.contains(&task.id);
-        if !is_down(
-            snapshot
-                .get::<Node>(&self.group.node_id)
-                .map(|node| &**node),
-        ) {
+        let node = snapshot.get::<Node>(&self.group.node_id);
+        let is_lost = is_down(node.map(|node| &**node));
+        if !is_lost {
             let started = self.writers(snapshot).filter(|task| {
                 let first = if needs_lease(task) {
                     TaskState::Running
@@ -136,11 +138,13 @@ impl Protected {
                 !is_recorded(task) && state(task) >= first
             });
             let ids = Vec::from_iter(started.map(|task| task.id.clone()));
-            return if ids.is_empty() {
-                Duty::Nothing
-            } else {
-                Duty::Fence(ids)
-            };
+            if !ids.is_empty() {
+                return Duty::Fence(ids);
+            }
+            let is_faulty = node.is_some_and(|node| disk_fault::affects_all_tasks(node));
+            if !is_faulty || !self.should_run(snapshot) {
+                return Duty::Nothing;
+            }
         }
         let is_obeyed = has_early_leases(snapshot, &self.group.node_id);
         let (fenced, free): (Vec<&Task>, Vec<&Task>) = self
@@ -148,17 +152,45 @@ impl Protected {
             .partition(|task| is_recorded(task) || is_obeyed && needs_lease(task));
         let impossible = |why: &str| Duty::Impossible(why.to_owned());
         let is_idle = fenced.iter().all(|task| state(task) < TaskState::Starting);
+        let ids = Vec::from_iter(fenced.iter().map(|task| task.id.clone()));
         match () {
             () if !free.is_empty() => impossible("a task had no lease yet, so it may still write"),
             // A reboot must not lose the writes since the last point.
-            () if is_idle && self.crashed_at(snapshot).is_none() => impossible(
+            () if is_lost && is_idle && self.crashed_at(snapshot).is_none() => impossible(
                 "the tasks were stopped cleanly, so their node should return with all data",
             ),
             () if !self.group.fits(snapshot, &standby.node_id, now) => {
                 impossible("the node of the standby cannot run the tasks")
             }
-            () => Duty::FailOver(fenced.iter().map(|task| task.id.clone()).collect()),
+            () if is_lost => Duty::FailOver(ids),
+            () => Duty::Revoke(ids),
         }
+    }
+
+    /// Whether a service that asks for the standby wants a task. That of a faulty node may have crashed already.
+    fn should_run(&self, snapshot: &Snapshot) -> bool {
+        let names = self.services.iter();
+        let services = names.flat_map(|name| snapshot.find::<Service>(By::name(name)));
+        let mut tasks =
+            services.flat_map(|service| snapshot.find::<Task>(By::service(&service.id)));
+        tasks.any(|task| is_live(task))
+    }
+
+    /// Gives up the tasks on the volumes, if their node answers but may be unable to stop them. Their leases must have ended.
+    pub fn orphan_tasks(&self, snapshot: &Snapshot, now: Time) -> Plan {
+        let (mut plan, node_id) = (Plan::default(), &self.group.node_id);
+        if is_down(snapshot.get::<Node>(node_id).map(|node| &**node)) {
+            return plan;
+        }
+        let names = self.group.names.iter();
+        let tasks = names.flat_map(|name| volumes::tasks_on(snapshot, name, node_id));
+        for task in BTreeMap::from_iter(tasks.map(|task| (&task.id, task))).into_values() {
+            let mut task = Task::clone(task);
+            let message = "the disk of its node cannot write";
+            task.status = Some(status(TaskState::Orphaned, message, now));
+            plan.update(task);
+        }
+        plan
     }
 
     /// Checks that a failover is still due, and that only these tasks can write.
@@ -171,10 +203,19 @@ impl Protected {
         revoked: &[String],
         now: Time,
     ) -> Result<(), String> {
-        match self.refresh(snapshot).map(|present| present.duty(snapshot, now)) {
-Some(Duty::FailOver(ids)) if ids.iter().all(|id| revoked.contains(id)) => Ok(()),
-_ => Err("the failover was cancelled because the node has returned, or the service has changed".to_owned()),
-}
+        const CANCELLED: &str =
+            "the failover was cancelled because the node has returned, or the service has changed";
+        match self
+            .refresh(snapshot)
+            .map(|present| present.duty(snapshot, now))
+        {
+            Some(Duty::FailOver(ids) | Duty::Revoke(ids))
+                if ids.iter().all(|id| revoked.contains(id)) =>
+            {
+                Ok(())
+            }
+            _ => Err(CANCELLED.to_owned()),
+        }
     }
 
     /// Records that a node has given leases to these tasks.

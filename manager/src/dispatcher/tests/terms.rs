@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use skep_proto::v1::{Node, TaskState, node_status::State, raft_member_status::Reachability};
+use skep_store::testing::ManualLog;
 use tokio::time::{Instant, advance, pause, sleep};
 use tonic::Code;
 
@@ -148,6 +149,29 @@ async fn a_leader_that_was_frozen_declares_only_the_nodes_down_that_stay_silent(
     }
     let refused = world.heartbeat("n2", &silent_id).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
+}
+
+#[tokio::test]
+async fn a_leader_whose_disk_has_stalled_declares_no_node_down() {
+    let world = World::two_nodes().await;
+    let (id, _session) = world.register("n1").await;
+    world
+        .node_status("n2", |status| !status.message.is_empty())
+        .await;
+    let (log, store) = (Arc::new(ManualLog::default()), world.store.clone());
+    store.lead(1, log.clone());
+    pause();
+    let stuck = tokio::spawn(async move {
+        store
+            .update(|tx| tx.create(node("n3", State::Down)).map(drop))
+            .await
+    });
+    sleep(Duration::from_secs(60)).await;
+    let entries = log.take(world.store.snapshot().index(), log.len());
+    world.store.apply(&entries).unwrap();
+    stuck.await.unwrap().unwrap();
+    sleep(Duration::from_secs(5)).await;
+    world.heartbeat("n1", &id).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,8 +1,14 @@
-//! Continues on a standby: by a command, or after the leases of a lost node have ended.
+//! Continues on a standby: by a command, or after the leases of a lost or faulty node have ended.
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::{reason::Hold, volume::account::BEFORE_FAILOVER};
+use skep_model::{
+    reason::Hold,
+    volume::{
+        account::BEFORE_FAILOVER,
+        standby::{LEASE, MARGIN},
+    },
+};
 use skep_orchestrator::{
     standbys::{self, Protected, Standby, check_loss},
     time::Time,
@@ -10,7 +16,7 @@ use skep_orchestrator::{
 };
 use skep_proto::skep::{PromotePoint, StandbyPoint, VolumeContent, standby_call::Step};
 use skep_store::{Kind, Route, Snapshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::warn;
 
@@ -29,6 +35,9 @@ use crate::{
 const VERIFICATION: Duration = Duration::from_secs(5);
 /// The time for which the command waits until the snapshots of its standby are available again.
 const CLEARING: Duration = Duration::from_secs(10);
+
+/// The time between two checks whether a faulty disk has recovered.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps tasks from getting a lease until it is dropped.
 struct Revocation {
@@ -192,6 +201,44 @@ async fn cleared(term: &Term, standby_id: &str) {
     }
 }
 
+/// Lets the leases of these tasks end and fails over, if the standby can take over. The tasks keep their leases otherwise.
+pub(super) async fn from_faulty_disk(
+    term: &Arc<Term>,
+    protected: &Protected,
+    task_ids: Vec<String>,
+) -> Result<(), Status> {
+    let standby = protected.standby(&term.store.snapshot());
+    let (Some(standby), Some(max_loss)) = (standby, protected.protection.max_loss) else {
+        return Ok(());
+    };
+    let seen = calls::points(term, &standby).await?;
+    let (point, sources) = (
+        seen.answer.point.as_ref(),
+        protected.sources(&term.store.snapshot()),
+    );
+    point.map_or(Ok(()), |point| calls::refuse_damage(&seen, &point.id))?;
+    // The wait is never shorter, even for a lease that has ended. So a fault that passes within this time loses nothing.
+    let wait = LEASE + MARGIN;
+    check_loss(point, &sources, time::now() + wait, max_loss)
+        .map_err(Status::failed_precondition)?;
+    let (_revocation, _) = Revocation::begin(term, task_ids.clone());
+    let end = Instant::now() + wait;
+    warn!(
+        volumes = protected.group.names.join(", "),
+        "the disk of a primary cannot write; letting its leases end"
+    );
+    while Instant::now() < end {
+        sleep(POLL_INTERVAL).await;
+        if protected
+            .check_failover(&term.store.snapshot(), &task_ids, time::now())
+            .is_err()
+        {
+            return Ok(());
+        }
+    }
+    Box::pin(unaided(term, protected, task_ids)).await
+}
+
 /// Fails over if the leases of these tasks have ended. Otherwise it does nothing.
 pub(super) async fn unaided(
     term: &Arc<Term>,
@@ -239,10 +286,13 @@ pub(super) async fn unaided(
         Damage::Refused,
     ))
     .await?;
-    is_still_due(&term.store.snapshot()).map_err(Status::aborted)?;
+    commit_if_needed(&term.store, |snapshot| {
+        is_still_due(snapshot).map(|()| protected.orphan_tasks(snapshot, time::now()))
+    })
+    .await?;
     promotion.operation.stop_tasks(&Hold::Replacement).await?;
     promotion.finish(revocation, is_still_due).await?;
     let volumes = protected.group.names.join(", ");
-    warn!(volumes, node_id = standby.node_id, point = %taken, "a node is lost; its volumes continue on their standby, without the writes after this point");
+    warn!(volumes, node_id = standby.node_id, point = %taken, "a node is lost or faulty; its volumes continue on their standby, without the writes after this point");
     Ok(())
 }

@@ -256,6 +256,9 @@ async fn guard(term: &Arc<Term>, mut latest: watch::Receiver<Protected>) {
             Duty::FailOver(task_ids) => {
                 Box::pin(failover::unaided(term, &protected, task_ids)).await
             }
+            Duty::Revoke(task_ids) => {
+                Box::pin(failover::from_faulty_disk(term, &protected, task_ids)).await
+            }
         };
         let text = result.as_ref().err().map_or("", Status::message);
         report(term, &protected, |trouble| &mut trouble.no_failover, text);
