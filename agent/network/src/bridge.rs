@@ -8,6 +8,7 @@
 mod connection;
 mod firewall;
 pub(crate) mod forwarding;
+mod ipv6;
 mod relays;
 pub(crate) mod subnet;
 
@@ -71,6 +72,9 @@ pub struct Bridge {
     /// Whether the rules for IPv6 clients are loaded.
     #[serde(default)]
     serves_ipv6: bool,
+    /// Whether containers reach other hosts with IPv6.
+    #[serde(default)]
+    routes_ipv6: bool,
 }
 
 fn largest_mtu() -> u32 {
@@ -122,12 +126,18 @@ impl Bridge {
             prefix: subnet.prefix_len(),
             mtu: largest_mtu(),
             serves_ipv6: false,
+            routes_ipv6: false,
         }
     }
 
     /// Returns the address at which containers reach the host.
     pub fn gateway(&self) -> Ipv4Addr {
         self.gateway
+    }
+
+    /// Whether IPv6 is the only way out of the host, and the host is prepared to forward it.
+    pub fn has_only_ipv6(&self) -> bool {
+        self.routes_ipv6 && subnet::default_interface().is_ok_and(|interface| interface.is_none())
     }
 
     fn subnet(&self) -> io::Result<Ipv4Net> {
@@ -213,11 +223,14 @@ impl BridgeDriver {
     pub fn ensure(&self) -> io::Result<Bridge> {
         let mut known = self.bridge.lock();
         let kernel = Netlink::open()?;
-        if let Some(bridge) = &*known
+        if let Some(bridge) = &mut *known
             && kernel.index(&self.name).is_ok()
             && has_rules(Family::Ip, &self.name, "forward")?
             && (!bridge.serves_ipv6 || has_rules(Family::Ip6, &self.name, "relayed")?)
         {
+            // A router may announce the default route long after the boot.
+            bridge.routes_ipv6 =
+                bridge.routes_ipv6 || bridge.serves_ipv6 && can_route_ipv6(&self.name);
             return Ok(bridge.clone());
         }
         let bridge = self.create(&kernel, known.as_ref()).map_err(|error| {
@@ -281,6 +294,12 @@ impl BridgeDriver {
         bridge.serves_ipv6 = nft::apply(&relay_rules)
             .inspect_err(|error| tracing::warn!(%error, "ports with mode=host cannot serve IPv6"))
             .is_ok();
+        if bridge.serves_ipv6
+            && let Err(error) = nft::apply(&ipv6::rules(&self.name, subnet))
+        {
+            tracing::warn!(%error, "containers cannot reach other hosts with IPv6");
+        }
+        bridge.routes_ipv6 = can_route_ipv6(&self.name);
         firewall::reset_flows(&ports);
         forwarding::IPV4.ensure()?;
         // The containers may work all the same. The next call of `mend` reports the error.
@@ -342,6 +361,9 @@ impl BridgeDriver {
         }
         let bridge = self.ensure()?;
         forwarding::IPV4.ensure()?;
+        if bridge.routes_ipv6 {
+            forwarding::IPV6.ensure()?;
+        }
         let passes_firewalls = self.firewalls.lock().mend(&self.name);
         // A container that connects after this list must not look disconnected.
         let connections: Vec<_> = self.connections().collect();
@@ -362,10 +384,18 @@ impl BridgeDriver {
                     bridge.create_pair(it.address, connection::INTERFACE, &namespace)?;
                 }
                 bridge.wire(it.address, &namespace, it.routed)?;
+                bridge.wire_ipv6(it.address, &namespace, it.routed);
             }
         }
         passes_firewalls.map(|()| Some(bridge))
     }
+}
+
+/// Turns on the forwarding of IPv6, if the host has a way out and the rules of the bridge are loaded.
+fn can_route_ipv6(bridge: &str) -> bool {
+    ipv6::has_default_route()
+        && has_rules(Family::Ip6, bridge, "source").unwrap_or_default()
+        && forwarding::IPV6.ensure().is_ok()
 }
 
 /// Published ports of 127.0.0.1 need this on the interface that leads to the container.

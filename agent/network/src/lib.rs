@@ -26,6 +26,7 @@ mod firewalls;
 mod host;
 mod journal;
 mod kernel;
+pub mod link_local;
 mod names;
 mod networks;
 mod overlay;

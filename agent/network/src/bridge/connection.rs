@@ -20,7 +20,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bridge, Port, Protocol, accept_loopback, firewall, hash,
+    Bridge, Port, Protocol, accept_loopback, firewall, hash, ipv6,
     relays::{self, Relays},
 };
 use crate::{
@@ -30,6 +30,7 @@ use crate::{
         netlink::Netlink,
         routing::MAIN,
     },
+    link_local,
 };
 
 /// The name of the interface in containers. The kernel inserts the first free number.
@@ -53,6 +54,9 @@ pub struct Request {
     /// Whether it is kept apart from the containers on the bridge even without overlay networks.
     #[serde(default)]
     pub is_isolated: bool,
+    /// Whether it must not reach [link-local addresses](link_local).
+    #[serde(default)]
+    pub blocks_link_local: bool,
 }
 
 /// The network settings of a container. They are stored in its directory while it exists.
@@ -127,6 +131,9 @@ impl Request {
             .index("lo")
             .and_then(|it| kernel.activate(it))
             .map_err(failed)?;
+        if self.blocks_link_local {
+            link_local::block(&file).map_err(failed)?;
+        }
         let mut connection = None;
         if let Some(bridge) = &self.bridge {
             let name = bridge.name.clone();
@@ -135,6 +142,7 @@ impl Request {
                 .map_err(|error| {
                     format!("cannot connect the container to the bridge {name}: {error}")
                 })?;
+            bridge.wire_ipv6(address, &file, routed);
             connection = Some(Connection {
                 bridge: name,
                 address,
@@ -333,15 +341,36 @@ impl Bridge {
             host.set_hairpin(outer)?;
         }
         let kernel = inside(namespace, Netlink::open)?;
-        let inner = kernel
-            .links()?
-            .into_values()
-            .find(|it| it.mac == Some(mac(address)));
-        let inner = inner.ok_or(io::ErrorKind::NotFound)?.index;
+        let inner = inner_interface(&kernel, address)?;
         kernel.add_address(inner, address, if routed { 32 } else { self.prefix })?;
         kernel.activate(inner)?;
         kernel.add_default_route(inner, self.gateway.into(), MAIN)
     }
+
+    /// Gives a wired container its way out for IPv6, if the host has one. Without it, the container still has IPv4.
+    pub(super) fn wire_ipv6(&self, address: Ipv4Addr, namespace: &File, routed: bool) {
+        let wire = || {
+            let (name, behind) = match routed {
+                true => (self.interface(address), address.into()),
+                false => (self.name.clone(), self.subnet()?),
+            };
+            let (host, container) = (Netlink::open()?, inside(namespace, Netlink::open)?);
+            ipv6::wire_host(&host, host.index(&name)?, behind)?;
+            ipv6::wire_container(&container, inner_interface(&container, address)?, address)
+        };
+        if self.routes_ipv6
+            && let Err(error) = wire()
+        {
+            tracing::warn!(%address, %error, "a container cannot reach other hosts with IPv6");
+        }
+    }
+}
+
+/// Returns the index of the interface with which a container has this address.
+fn inner_interface(container: &Netlink, address: Ipv4Addr) -> io::Result<u32> {
+    let mut links = container.links()?.into_values();
+    let link = links.find(|link| link.mac == Some(mac(address)));
+    Ok(link.ok_or(io::ErrorKind::NotFound)?.index)
 }
 
 /// Derives a MAC address from an IP address. With random MAC addresses, ARP caches would be stale when a new container

@@ -1,0 +1,39 @@
+//! Keeps a container from link-local addresses, at which providers hand out the credentials of a server.
+//!
+//! The rules are in the container's own namespace, so no firewall of the host can remove them. Raw sockets would bypass
+//! them, so the container must not have the capability `NET_RAW`.
+
+use std::{fs::File, io};
+
+use crate::kernel::{namespace::inside, nft};
+
+/// Providers also have name servers at these addresses. For IPv6, AWS, Google and Linode use private addresses instead.
+const RULES: &str = "chain output {
+    type filter hook output priority 0;
+    meta l4proto { tcp, udp } th dport 53 accept
+    icmpv6 type { nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } accept
+    ip daddr 169.254.0.0/16 drop
+    ip6 daddr { fe80::/10, fd00:ec2::/32, fd20:ce::254, fd00:a9fe:a9fe::1 } drop
+}";
+
+fn commands() -> String {
+    nft::table("inet skep-link-local", RULES)
+}
+
+/// Loads the rules into a network namespace. This can be repeated. Blocks.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn block(namespace: &File) -> io::Result<()> {
+    inside(namespace, || nft::apply(&commands()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_and_neighbour_discovery_pass() {
+        expect_test::expect_file!["snapshots/link_local.nft"].assert_eq(&commands());
+    }
+}
