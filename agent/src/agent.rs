@@ -25,6 +25,7 @@ use crate::{
     checkpoint::Received,
     dependencies::Dependencies,
     description, disk,
+    disk_health::DiskHealth,
     error::Error,
     executor::{Executor, local::procfs},
     isolation::Isolation,
@@ -34,6 +35,7 @@ use crate::{
     metrics::Observer,
     remotes::{self, Remote, Remotes},
     reporter::Reporter,
+    reserves::{enforcer::Enforcer, setting::Reserves},
     session::{FIRST_PERIOD, NodeInfo, Sessions},
     task::runner::RunnerContext,
     task_store::{self, TaskStore},
@@ -157,7 +159,11 @@ impl Agent {
         }
         let volumes = config.executor.volumes(&config.state_dir);
         let volumes = volumes.map(|driver| Storage::new(driver, &config.state_dir));
+        let (latest, session) = watch::channel(None);
+        let (disk_health, reserves) = (DiskHealth::default(), Reserves::new(session.clone()));
         let shared = RunnerContext {
+            disk_health: disk_health.clone(),
+            reserves: reserves.clone(),
             volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),
             state_dir: config.state_dir.clone(),
@@ -174,7 +180,6 @@ impl Agent {
         let node = Arc::clone(&shared.node);
         let (contact, contacted) = watch::channel(Instant::now());
         let (worker, handle) = Worker::new(shared, stored, Isolation::new(contacted));
-        let (latest, session) = watch::channel(None);
         let (ready_sender, ready) = watch::channel(false);
         let (connected_sender, connected) = watch::channel(false);
         let meter = Meter {
@@ -182,7 +187,30 @@ impl Agent {
             state_dir: config.state_dir,
             history: Default::default(),
         };
+        let labels = watch::Sender::new(config.labels);
         if !config.ephemeral {
+            let (executor, state_dir) = (&config.executor, &meter.state_dir);
+            let containers_dir = executor.containers_dir(state_dir);
+            let own = [
+                Some(state_dir.clone()),
+                containers_dir.clone(),
+                executor.volumes_dir(state_dir),
+            ];
+            let probes = disk_health.run(
+                own.into_iter().flatten().collect(),
+                handle.clone(),
+                labels.clone(),
+            );
+            parts.spawn(stop.clone().run_until_cancelled_owned(probes).map(drop));
+            if let Some(containers_dir) = containers_dir {
+                let enforcer =
+                    Enforcer::new(reserves, handle.clone(), containers_dir, executor.images());
+                parts.spawn(
+                    stop.clone()
+                        .run_until_cancelled_owned(enforcer.run(labels.clone()))
+                        .map(drop),
+                );
+            }
             let tidying = kept_logs::tidy(meter.state_dir.clone(), session.clone());
             let both = join(tidying, meter.history.clone().record(meter.clone()));
             parts.spawn(stop.clone().run_until_cancelled_owned(both).map(drop));
@@ -197,7 +225,6 @@ impl Agent {
             node,
             images,
         });
-        let labels = watch::Sender::new(config.labels);
         if let Some(storage) = &volumes {
             let renewals = storage.leases.clone().renew(Managers {
                 tls: config.tls.clone(),

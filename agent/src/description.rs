@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fs, path::Path, thread};
 
-use skep_model::features;
+use skep_model::{features, labels::Labels};
 use skep_proto::v1;
+use tokio::sync::watch;
 
 use crate::executor::{Executor, local::procfs};
 
@@ -49,6 +50,16 @@ pub(crate) fn describe(
     description
 }
 
+/// Gives the engine labels with these names the values of `new`, and removes the others of them. Returns whether any has changed.
+pub(crate) fn replace_labels(labels: &watch::Sender<Labels>, names: &[&str], new: &Labels) -> bool {
+    labels.send_if_modified(|labels| {
+        let has_changed = names.iter().any(|name| labels.get(*name) != new.get(*name));
+        labels.retain(|name, _| !names.contains(&name.as_str()));
+        labels.extend(new.clone());
+        has_changed
+    })
+}
+
 /// Returns the architecture of the machine as `uname -m` prints it. Stock engines send this form.
 pub(crate) fn architecture() -> String {
     let uname = rustix::system::uname();
@@ -66,7 +77,7 @@ fn nano_cpus() -> i64 {
 
 /// Returns the memory for tasks in bytes: that of the machine, or less if the daemon's control
 /// group has a limit. Returns 0 if it is unknown.
-fn memory_bytes() -> i64 {
+pub(crate) fn memory_bytes() -> i64 {
     let machine = procfs::memory().ok().map(|it| it.mem_total.cast_signed());
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = memory_limit(Path::new("/sys/fs/cgroup"), &own);

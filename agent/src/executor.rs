@@ -104,6 +104,20 @@ pub trait Executor: Send + Sync + 'static {
         None
     }
 
+    /// Returns the directory with the images and the containers' own files, if the executor runs containers.
+    #[doc(hidden)]
+    fn containers_dir(&self, state_dir: &Path) -> Option<PathBuf> {
+        let _ = state_dir;
+        None
+    }
+
+    /// Returns the directory with the named volumes, if the executor has them.
+    #[doc(hidden)]
+    fn volumes_dir(&self, state_dir: &Path) -> Option<PathBuf> {
+        let _ = state_dir;
+        None
+    }
+
     /// Returns the images of this node, if the executor runs containers without an engine.
     #[doc(hidden)]
     fn images(&self) -> Option<skep_images::Store> {
@@ -212,6 +226,12 @@ pub trait Controller: Send + 'static {
     /// Kills the task if it still runs, and removes everything that belongs to it outside its directory.
     fn remove(&mut self) -> BoxFuture<'_, Result<(), Failure>>;
 
+    /// Deletes the files that an ended container has written outside its mounts, unless its end has done that.
+    #[doc(hidden)]
+    fn discard_files(&mut self) -> BoxFuture<'_, ()> {
+        std::future::ready(()).boxed()
+    }
+
     /// Finds the process or container that an earlier controller of this task has started. `last` is the stored state
     /// of the task. After a restart of the daemon, this is the first call.
     fn adopt(&mut self, last: v1::TaskState) -> BoxFuture<'_, Result<Adopted, Failure>>;
@@ -304,7 +324,7 @@ impl std::fmt::Debug for Patience {
     }
 }
 
-/// Tells when a task was frozen. A health check that has failed meanwhile does not count.
+/// Tells when a task was frozen, or held up by its node's disk. A health check that has failed meanwhile does not count.
 #[derive(Clone, Default)]
 pub struct Rest(Option<Arc<dyn Fn(SystemTime) -> bool + Send + Sync>>);
 

@@ -38,6 +38,7 @@ mod containers;
 mod database;
 mod dependencies;
 mod description;
+mod disk_health;
 mod error;
 pub mod executor;
 mod failure;
@@ -55,6 +56,7 @@ mod overlays;
 mod preflight;
 mod remotes;
 mod reporter;
+mod reserves;
 mod session;
 #[cfg(test)]
 mod small_disk;

@@ -112,7 +112,7 @@ pub(crate) fn of_container(task: &Task, process: &MainProcess) -> Option<(UsageC
 }
 
 /// Returns the number after `name` on the first line that begins with it.
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|it| it.split_once(' '));
     lines.find(|it| it.0 == name)?.1.trim().parse().ok()
 }

@@ -38,6 +38,15 @@ impl Room {
         (self.total_bytes / 50).clamp(least, 2048 * MIB)
     }
 
+    /// Whether deleting this many bytes or files would take a low disk well above being full.
+    pub fn is_relieved_by(self, bytes: u64, files: u64) -> bool {
+        let lacks_files = self
+            .free_files
+            .is_some_and(|free| free < self.total_files / 10);
+        self.free_bytes < self.total_bytes / 10 && bytes >= 2 * self.needed()
+            || lacks_files && files >= (self.total_files / 25).max(2 * MIN_FILES)
+    }
+
     /// Whether less than a tenth of its bytes or files is left. That ends with a margin, too.
     pub fn is_low(self, was_low: bool) -> bool {
         let is_below = |free: u64, total: u64| free < total / 100 * if was_low { 12 } else { 10 };

@@ -3,10 +3,10 @@
 pub(crate) mod cdi;
 pub(crate) mod files;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
-use skep_model::labels::STACK;
-use skep_proto::v1;
+use skep_model::{labels::STACK, link_local};
+use skep_proto::v1::{self, task_spec::Runtime};
 
 use super::{Failure, local::resources};
 
@@ -45,6 +45,16 @@ pub(crate) fn labels(
 /// to ask for the network `bridge`.
 pub(crate) fn is_isolated(task: &v1::Task) -> bool {
     task.networks.is_empty() && task.service_annotations().labels.contains_key(STACK)
+}
+
+/// Takes raw sockets from a task that must not reach link-local addresses, because they bypass the rules for that.
+pub(crate) fn confine(mut task: Arc<v1::Task>) -> Arc<v1::Task> {
+    if link_local::is_blocked(&task)
+        && let Some(Runtime::Container(spec)) = &mut Arc::make_mut(&mut task).spec_mut().runtime
+    {
+        spec.capability_drop.push("CAP_NET_RAW".to_owned());
+    }
+    task
 }
 
 /// Returns the environment of the task, with a variable for each kind of assigned generic resource.

@@ -32,7 +32,10 @@ pub(crate) mod volumes;
 mod watch;
 pub(crate) mod writers;
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use futures_util::{
     future::{BoxFuture, FutureExt as _},
@@ -113,6 +116,14 @@ impl Executor for DockerExecutor {
         )))
     }
 
+    fn containers_dir(&self, _state_dir: &Path) -> Option<PathBuf> {
+        self.monitor.root_dir()
+    }
+
+    fn volumes_dir(&self, _state_dir: &Path) -> Option<PathBuf> {
+        Some(self.monitor.root_dir()?.join("volumes"))
+    }
+
     fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {
         Some(ImageCache::new(
             self.engine.clone(),
@@ -165,6 +176,7 @@ impl Executor for DockerExecutor {
             self.engine.clone(),
             self.plugin.clone(),
             ImageCache::new(self.engine.clone(), &self.fetcher, &context.state_dir),
+            self.monitor.cgroup_parent(),
             context,
         )))
     }

@@ -223,6 +223,14 @@ impl Executor for OciExecutor {
         Some(self.host.images.clone())
     }
 
+    fn containers_dir(&self, state_dir: &Path) -> Option<PathBuf> {
+        Some(state_dir.join("images"))
+    }
+
+    fn volumes_dir(&self, state_dir: &Path) -> Option<PathBuf> {
+        Some(volumes_dir(state_dir))
+    }
+
     fn image_cache(&self, state_dir: &Path) -> Option<ImageCache> {
         Some(ImageCache::new(
             self.host.images.clone(),
@@ -306,7 +314,7 @@ impl Executor for OciExecutor {
         self.processes.resume(node_id, state_dir, tasks);
         self.conditions.reset();
         self.conditions
-            .watch(space::check(state_dir, Some(state_dir.join("images"))));
+            .watch(space::check(state_dir, self.containers_dir(state_dir)));
         self.conditions.watch(super::descriptors::check);
         if let Err(error) = self.host.images.reserve_last_used(RESTART_IMAGE_GRACE) {
             tracing::warn!(%error, "cannot protect the images of earlier tasks from pruning");

@@ -16,7 +16,7 @@ use skep_proto::{
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -30,12 +30,15 @@ use crate::{
     access::processes,
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
+    disk_health::DiskHealth,
     executor::{
-        Adopted, Controller, Entrance, Executor, Failure, TaskContext, Withdrawal, oci::volumes_dir,
+        Adopted, Controller, Entrance, Executor, Failure, Rest, TaskContext, Withdrawal,
+        container::confine, oci::volumes_dir,
     },
     host_paths, kept_logs,
     local_tasks::LocalTask,
     reporter::Reporter,
+    reserves::setting::Reserves,
     task::errors::EXECUTOR_ERRORS,
     task_sockets,
     task_store::TaskStore,
@@ -44,6 +47,9 @@ use crate::{
 
 /// The pause before a step is retried after a temporary failure.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// The time for which a task that must stop waits for the disk to store that order.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of an agent that all its runners use.
 pub(crate) struct RunnerContext {
@@ -54,6 +60,8 @@ pub(crate) struct RunnerContext {
     pub(crate) dependencies: Dependencies,
     pub(crate) node: Arc<skep_model::template::Node>,
     pub(crate) volumes: Option<Storage>,
+    pub(crate) disk_health: DiskHealth,
+    pub(crate) reserves: Reserves,
 }
 
 /// The origin of a task.
@@ -200,7 +208,11 @@ impl Runner {
             if desired.teardown == Teardown::Remove {
                 return self.remove(controller).await;
             }
-            if let Err(error) = self.store_task().await {
+            let stored = match desired.stops() {
+                true => timeout(STORE_TIMEOUT, self.store_task()).await,
+                false => Ok(self.store_task().await),
+            };
+            if let Err(error) = stored.map_err(io::Error::from).flatten() {
                 tracing::error!(task_id = self.id, %error, "cannot store the update of a task");
             }
             let step = next(self.status.state(), desired.state());
@@ -425,11 +437,15 @@ impl Runner {
                 None => std::future::pending().await,
             }
         };
-        let exit = tokio::select! {
+        let mut exit = tokio::select! {
             biased;
             exit = controller.wait() => exit.inspect_err(|_| self.was_interrupted = true)?,
             () = owner_ended => return Ok(None),
         };
+        if let Some(eviction) = self.shared.reserves.take_eviction(&self.id) {
+            exit.reason += &eviction.to_string();
+            controller.discard_files().await;
+        }
         let task = &self.desired.borrow().task;
         // A program that is told to stop often exits with 0. It must return all the same.
         let was_stopped =
@@ -438,6 +454,13 @@ impl Runner {
             true => Outcome::entered(TaskState::Shutdown),
             false => Outcome::exited(&exit),
         }))
+    }
+
+    /// A restart cannot help a task whose node has a faulty disk, so its failed health checks do not count either.
+    fn rest(&self) -> Rest {
+        let frozen = self.volumes.as_ref().map(Use::rest).unwrap_or_default();
+        let disks = self.shared.disk_health.clone();
+        Rest::new(move |time| frozen.since(time) || disks.had_trouble_since(time))
     }
 
     fn owner_service(&self) -> Option<String> {
@@ -472,6 +495,7 @@ impl Runner {
         };
         self.host_paths = host_paths::of(&task);
         let task = uploads::bind_copies(task, &self.shared.store.dir(&self.id));
+        let task = confine(self.shared.reserves.apply(task));
         if self.volumes.is_some() {
             self.host_paths.push(volumes_dir(&self.shared.state_dir));
         }
@@ -485,7 +509,7 @@ impl Runner {
             match self.shared.executor.controller(context.clone()) {
                 Ok(mut controller) => {
                     controller.set_withdrawal(self.withdrawal.clone());
-                    controller.set_rest(self.volumes.as_ref().map(Use::rest).unwrap_or_default());
+                    controller.set_rest(self.rest());
                     return Some(controller);
                 }
                 Err(Failure::Fatal(err)) => {

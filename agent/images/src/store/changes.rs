@@ -23,6 +23,16 @@ impl Store {
         Ok(self.inner.used_by(check(container)?)?.image.to_string())
     }
 
+    /// Returns the directory with a container's changed files. Without overlayfs, there is none. This call blocks.
+    pub fn changes_dir(&self, container: &str) -> Option<std::path::PathBuf> {
+        let upper = self
+            .inner
+            .directory
+            .container(check(container).ok()?)
+            .join("upper");
+        upper.exists().then_some(upper)
+    }
+
     /// Writes a container's changed files to `out`, as an uncompressed layer. Without overlayfs, the layer contains all
     /// its files. The container must not be running. This call blocks.
     pub fn pack_changes(&self, container: &str, out: impl Write) -> Result<(), Error> {

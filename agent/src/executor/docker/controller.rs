@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bollard::models::{Mount, MountType};
 use futures_util::future::{BoxFuture, FutureExt as _};
-use skep_model::{compose, reason::Ended};
+use skep_model::{compose, link_local, reason::Ended};
 use skep_proto::v1::{self, TaskState};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,6 +30,7 @@ use crate::{
         },
     },
     image_cache::ImageCache,
+    reserves::setting,
 };
 
 /// How long a task waits for its secrets and configs after a restart of the daemon. Tasks resume before the agent has a
@@ -77,13 +78,24 @@ impl DockerController {
         engine: Engine,
         plugin: Result<Arc<Plugin>, String>,
         images: ImageCache,
+        cgroup_parent: &str,
         context: TaskContext,
     ) -> Self {
+        let mut request = ContainerRequest::new(&context.task);
+        if let Ok(request) = &mut request
+            && setting::is_applied(&context.task)
+        {
+            request
+                .body
+                .host_config
+                .get_or_insert_default()
+                .cgroup_parent = Some(cgroup_parent.to_owned());
+        }
         Self {
             images,
             engine,
             task_id: context.task.id.clone(),
-            request: ContainerRequest::new(&context.task),
+            request,
             checkpoints: Checkpoints::new(&context.state_dir, &context.dir),
             dir: context.dir,
             dependencies: context.dependencies,
@@ -154,23 +166,30 @@ impl DockerController {
                 )));
             }
         }
-        if request.is_isolated {
-            self.engine.ensure_gateway_network().await?;
+        if link_local::is_blocked(&self.task) && request.is_isolated {
+            return Err(Failure::Fatal(
+                "a Docker engine can block link-local addresses only for a task with a network; add one to the service".to_owned(),
+            ));
+        }
+        let wants_ipv6 = match &self.plugin {
+            Ok(plugin) if request.is_isolated || !request.overlays.is_empty() => {
+                plugin.has_only_ipv6().await
+            }
+            _ => false,
+        };
+        if request.is_isolated || wants_ipv6 {
+            self.engine.ensure_gateway_network(wants_ipv6).await?;
         }
         for network in request.overlays.clone() {
             let plugin = self
                 .plugin
                 .as_ref()
                 .map_err(|why| Failure::Fatal(network.refusal(why)))?;
-            request.join(
-                plugin
-                    .prepare(&self.engine, &network, &self.task_id)
-                    .await?,
-            );
+            request.join(plugin.prepare(&self.engine, &network, &self.task).await?);
         }
         if let (Ok(plugin), Some(network)) = (&self.plugin, &request.ingress) {
             // The program must not start while it could not be reached.
-            plugin.prepare(&self.engine, network, &self.task_id).await?;
+            plugin.prepare(&self.engine, network, &self.task).await?;
         }
         request.body.image = Some(local_name(&self.images.provide(&self.task).await?));
         super::completion::keep_volumes(&self.engine, &self.task, &mut request).await?;
@@ -215,7 +234,7 @@ impl DockerController {
         else {
             return Ok(());
         };
-        let attachment = plugin.prepare(&self.engine, network, &self.task_id).await?;
+        let attachment = plugin.prepare(&self.engine, network, &self.task).await?;
         let (engine, id) = (self.engine.clone(), id.to_owned());
         self.call = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             // The container may have ended meanwhile. The next attempt then reports its exit code.
@@ -283,7 +302,7 @@ impl DockerController {
             Event::Ended(state) => {
                 self.checkpoints(&id).clear().await;
                 self.note(&id, &state);
-                let exit = exit(&state);
+                let exit = exit(&state, &self.task);
                 self.ended = Some(exit.clone());
                 Ok(exit)
             }
@@ -358,7 +377,7 @@ impl DockerController {
         self.checkpoints(&id).clear().await;
         if self.status.is_some() {
             self.note(&id, &state);
-            self.ended.get_or_insert_with(|| exit(&state));
+            self.ended.get_or_insert_with(|| exit(&state, &self.task));
         }
         Ok(())
     }
@@ -451,11 +470,15 @@ async fn create(
     Ok(id)
 }
 
-fn exit(state: &ContainerState) -> Exit {
+fn exit(state: &ContainerState, task: &v1::Task) -> Exit {
     let code = state.exit_code;
     let mut reason = format!("task: non-zero exit ({code})");
     if state.oom_killed {
-        reason += Ended::OUT_OF_MEMORY_IN_ENGINE;
+        // The engine does not tell which limit was reached.
+        reason += match setting::has_reachable_limit(task) {
+            true => Ended::OUT_OF_MEMORY_IN_ENGINE,
+            false => Ended::NodeOutOfMemory.text(),
+        };
     }
     if !state.error.is_empty() {
         reason = format!("{reason}: {}", state.error);
@@ -470,6 +493,15 @@ impl Controller for DockerController {
     fn entrance(&self) -> Option<Entrance> {
         let entrance = EngineEntrance::new(self.engine.clone(), self.task_id.clone());
         Some(Entrance(Arc::new(entrance)))
+    }
+
+    fn discard_files(&mut self) -> BoxFuture<'_, ()> {
+        async {
+            if let Err(failure) = Self::remove(self).await {
+                tracing::warn!(task_id = self.task_id, %failure, "cannot remove a container that has filled the disk");
+            }
+        }
+        .boxed()
     }
 
     fn prepare(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
@@ -560,15 +592,25 @@ mod tests {
             oom_killed: true,
             ..Default::default()
         };
-        assert!(exit(&state).reason.contains("(137): out of memory"));
-        assert!(exit(&ContainerState::default()).is_success());
+        let mut task = v1::Task::default();
+        for (limit, reason) in [
+            (0, Ended::NodeOutOfMemory),
+            (i64::MAX, Ended::NodeOutOfMemory),
+            (1 << 20, Ended::OutOfMemory),
+        ] {
+            let resources = task.spec_mut().resources.get_or_insert_default();
+            resources.limits.get_or_insert_default().memory_bytes = limit;
+            assert_eq!(Ended::of(&exit(&state, &task).reason), Some(reason));
+        }
+        assert!(exit(&state, &task).reason.contains("(137): out of memory"));
+        assert!(exit(&ContainerState::default(), &task).is_success());
         let state = ContainerState {
             exit_code: 127,
             error: "no such file".into(),
             ..Default::default()
         };
         assert_eq!(
-            exit(&state).reason,
+            exit(&state, &task).reason,
             "task: non-zero exit (127): no such file"
         );
     }

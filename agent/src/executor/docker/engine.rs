@@ -174,7 +174,8 @@ impl Engine {
     }
 
     /// Creates [`GATEWAY_NETWORK`] with the options that the engine would give it, unless it exists.
-    pub(super) async fn ensure_gateway_network(&self) -> Result<(), Failure> {
+    /// It can also have IPv6, for which engines since version 27 choose a subnet and translate addresses.
+    pub(super) async fn ensure_gateway_network(&self, wants_ipv6: bool) -> Result<(), Failure> {
         // Older engines accept a name twice.
         static CREATING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _lock = CREATING.lock().await;
@@ -197,6 +198,13 @@ impl Engine {
             options: Some(options.into()),
             ..Default::default()
         };
+        let with_ipv6 = NetworkCreateRequest {
+            enable_ipv6: Some(true),
+            ..request.clone()
+        };
+        if wants_ipv6 && self.docker.create_network(with_ipv6).await.is_ok() {
+            return Ok(());
+        }
         match self.docker.create_network(request).await {
             // The engine may have created it for another container in the meantime.
             Err(error) if !self.has_network(GATEWAY_NETWORK).await? => {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bollard::{
-    models::{GenericResourcesInner, SystemInfo},
+    models::{GenericResourcesInner, SystemInfo, SystemInfoCgroupDriverEnum},
     query_parameters::ListPluginsOptions,
 };
 use skep_model::{
@@ -36,6 +36,8 @@ pub(super) struct EngineInfo {
     architecture: String,
     os: String,
     pub(super) root_dir: Option<PathBuf>,
+    /// Whether systemd manages the control groups of containers.
+    pub(super) uses_systemd: bool,
 }
 
 impl EngineInfo {
@@ -93,6 +95,7 @@ impl EngineInfo {
             architecture: info.architecture.unwrap_or_default(),
             os: info.os_type.unwrap_or_default(),
             root_dir: info.docker_root_dir.map(PathBuf::from),
+            uses_systemd: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
         }
     }
 

@@ -63,6 +63,14 @@ impl Monitor {
         self.state.borrow().info.root_dir.clone()
     }
 
+    /// Returns the name by which the engine knows the control group with the limits for all tasks.
+    pub(super) fn cgroup_parent(&self) -> &'static str {
+        match self.state.borrow().info.uses_systemd {
+            true => "skep.slice",
+            false => "/skep",
+        }
+    }
+
     /// Waits until the properties or the availability of the engine have changed since this call.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut state = self.state.clone();

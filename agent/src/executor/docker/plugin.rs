@@ -9,6 +9,7 @@ mod server;
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use skep_network::{
     Attachment, Networks, Sandbox, Upstream,
     bridge::{BridgeDriver, Port},
+    link_local,
 };
 use skep_proto::v1;
 use tokio::{
@@ -75,11 +77,22 @@ struct Endpoint {
     attachment: Option<Attachment>,
     /// The network namespace of the container, once it has joined.
     namespace: Option<PathBuf>,
+    /// Whether the container must not reach link-local addresses.
+    #[serde(default)]
+    blocks_link_local: bool,
 }
 
 impl Endpoint {
     fn sandbox_id(&self) -> Option<&str> {
         self.namespace.as_ref()?.file_name()?.to_str()
+    }
+
+    /// Loads the rules that must be in the container's namespace before its program starts.
+    async fn confine(&self) -> io::Result<()> {
+        match self.namespace.clone().filter(|_| self.blocks_link_local) {
+            Some(path) => spawn_blocking(move || link_local::block(&File::open(path)?)).await?,
+            None => Ok(()),
+        }
     }
 
     /// Returns `None` while the container has no namespace.
@@ -145,6 +158,15 @@ impl Plugin {
         }
     }
 
+    /// Whether the host reaches others only with IPv6. Otherwise the engine's way out gets none, because the engine would
+    /// then stop relaying IPv6 clients to programs that listen only on IPv4.
+    pub(super) async fn has_only_ipv6(&self) -> bool {
+        let bridge = Arc::clone(&self.bridge);
+        let found =
+            spawn_blocking(move || bridge.ensure().is_ok_and(|bridge| bridge.has_only_ipv6()));
+        found.await.unwrap_or_default()
+    }
+
     async fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
         let file = self.file.lock().await;
         self.state.send_modify(change);
@@ -167,6 +189,7 @@ impl Plugin {
         id: &str,
         network: &str,
         task_id: Option<&str>,
+        blocks_link_local: bool,
     ) -> io::Result<Attachment> {
         let overlay = self.state.borrow().networks.get(network).cloned();
         let overlay = overlay.ok_or_else(|| {
@@ -177,6 +200,7 @@ impl Plugin {
         })?;
         let mut endpoint = Endpoint {
             network: network.to_owned(),
+            blocks_link_local,
             ..Endpoint::default()
         };
         endpoint.task_id = match task_id {
@@ -204,6 +228,7 @@ impl Plugin {
         endpoint.namespace = Some(namespace);
         self.put(&id, &endpoint).await?;
         if let Some(sandbox) = endpoint.sandbox() {
+            endpoint.confine().await?;
             return self.networks.attach(sandbox).await;
         }
         // Engines before version 28 create the namespace later, and do not call the driver again. They then configure it
@@ -211,9 +236,9 @@ impl Plugin {
         tokio::spawn(timeout(NAMESPACE_TIMEOUT, async move {
             while let Some(endpoint) = self.endpoint(&id) {
                 if let Some(sandbox) = endpoint.sandbox() {
-                    let sandbox =
-                        spawn_blocking(|| sandbox.load_rules().map(|()| sandbox)).await??;
-                    return self.networks.attach(sandbox).await;
+                    let loaded = spawn_blocking(|| sandbox.load_rules().map(|()| sandbox));
+                    endpoint.confine().await?;
+                    return self.networks.attach(loaded.await??).await;
                 }
                 sleep(NAMESPACE_INTERVAL).await;
             }

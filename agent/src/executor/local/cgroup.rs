@@ -12,6 +12,7 @@ use std::{
 
 use rustix::process::Pid;
 pub(crate) use skep_host::cgroup::{ROOT, directory, kill_all};
+use skep_model::reason::Ended;
 
 /// The advice in errors about missing control groups.
 const ADVICE: &str = "run swarmd as root on a host that has control groups, or leave the limit out";
@@ -195,17 +196,29 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Whether a process of the task was killed for using too much memory.
-    pub(crate) fn was_killed_for_memory(&self, task_id: &str) -> bool {
-        let file = if self.unified {
-            "memory.events"
-        } else {
-            "memory.oom_control"
+    /// Returns the reason why the kernel has killed a process of the task for lack of memory, if it has.
+    pub(crate) fn memory_kill(&self, task_id: &str) -> Option<Ended> {
+        let read = |file: &str| {
+            fs::read_to_string(self.base("memory").join(task_id).join(file)).unwrap_or_default()
         };
-        let text = fs::read_to_string(self.base("memory").join(task_id).join(file));
-        text.unwrap_or_default().lines().any(|line| {
-            let count = line.strip_prefix("oom_kill ");
-            count.is_some_and(|count| count.trim() != "0")
+        let has_counted = |file: &str, name: &str| {
+            let text = read(file);
+            let mut counts = text.lines().filter_map(|line| line.strip_prefix(name));
+            counts.any(|count| count.trim() != "0")
+        };
+        let (was_killed, has_reached_limit) = match self.unified {
+            true => (
+                has_counted("memory.events", "oom_kill "),
+                has_counted("memory.events", "oom "),
+            ),
+            false => (
+                has_counted("memory.oom_control", "oom_kill "),
+                has_counted("memory.failcnt", "") || has_counted("memory.memsw.failcnt", ""),
+            ),
+        };
+        was_killed.then_some(match has_reached_limit {
+            true => Ended::OutOfMemory,
+            false => Ended::NodeOutOfMemory,
         })
     }
 
@@ -274,9 +287,16 @@ mod tests {
         );
         let oom = root.path().join("memory/skep/t1/memory.oom_control");
         fs::write(&oom, "oom_kill_disable 0\nunder_oom 0\noom_kill 0\n").unwrap();
-        assert!(!cgroups.was_killed_for_memory("t1"));
+        assert_eq!(cgroups.memory_kill("t1"), None);
         fs::write(&oom, "under_oom 0\noom_kill 2\n").unwrap();
-        assert!(cgroups.was_killed_for_memory("t1"));
+        let failures = root.path().join("memory/skep/t1/memory.failcnt");
+        for (count, reason) in [
+            ("0\n", Ended::NodeOutOfMemory),
+            ("31\n", Ended::OutOfMemory),
+        ] {
+            fs::write(&failures, count).unwrap();
+            assert_eq!(cgroups.memory_kill("t1"), Some(reason));
+        }
     }
 
     #[test]

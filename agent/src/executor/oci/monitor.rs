@@ -85,8 +85,11 @@ pub(super) struct Creation {
 pub(super) struct ContainerExit {
     code: Option<i32>,
     signal: Option<i32>,
-    /// Whether the kernel has killed a process of the container at its limit of memory.
+    /// Whether the kernel has killed a process of the container for lack of memory.
     out_of_memory: bool,
+    /// Whether the container was below its own limit then.
+    #[serde(default)]
+    is_below_limit: bool,
 }
 
 impl ContainerExit {
@@ -99,7 +102,10 @@ impl ContainerExit {
     pub(super) fn exit(&self) -> Exit {
         let mut exit = signal::exit_of(self.code, self.signal);
         if self.out_of_memory && !exit.is_success() {
-            exit.reason += Ended::OutOfMemory.text();
+            exit.reason += match self.is_below_limit {
+                true => Ended::NodeOutOfMemory.text(),
+                false => Ended::OutOfMemory.text(),
+            };
         }
         exit
     }
@@ -273,10 +279,12 @@ fn run(creation: &Creation, socket: &UnixStream) -> bool {
     if let Some(terminal) = terminal {
         terminal.finish();
     }
+    let memory_kill = Cgroups::of_host().memory_kill(&container.id);
     let ended = ContainerExit {
         code,
         signal,
-        out_of_memory: Cgroups::of_host().was_killed_for_memory(&container.id),
+        out_of_memory: memory_kill.is_some(),
+        is_below_limit: memory_kill == Some(Ended::NodeOutOfMemory),
     };
     let stored = serde_json::to_vec(&ended)
         .map_err(io::Error::from)
@@ -368,6 +376,7 @@ mod tests {
             code: None,
             signal: Some(9),
             out_of_memory: true,
+            is_below_limit: false,
         };
         disk::write(&path, &serde_json::to_vec(&end).unwrap()).unwrap();
         let exit = ContainerExit::load(&path).unwrap().unwrap().exit();

@@ -7,7 +7,6 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, waitid},
 };
-use skep_model::reason::Ended;
 use skep_proto::{skep::ExecRequest, v1::TaskState};
 
 use super::{adopt, exec, files, spawn, spec::ProcessSpec, task::ProcessTask};
@@ -82,8 +81,10 @@ impl Backend for ProcessTask {
         match reap(pid, pidfd) {
             Ok(Some(status)) => {
                 let mut exit = signal::exit_of(status.exit_status(), status.terminating_signal());
-                if !exit.is_success() && self.host.cgroups.was_killed_for_memory(&self.task_id) {
-                    exit.reason += Ended::OutOfMemory.text();
+                if !exit.is_success()
+                    && let Some(reason) = self.host.cgroups.memory_kill(&self.task_id)
+                {
+                    exit.reason += reason.text();
                 }
                 Ok(Some(exit))
             }

@@ -3,8 +3,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bollard::models::{EndpointSettings, Ipam, NetworkCreateRequest, NetworkDisconnectRequest};
-use skep_model::overlay::DRIVER;
-use skep_proto::skep::OverlayNetwork;
+use skep_model::{link_local, overlay::DRIVER};
+use skep_proto::{skep::OverlayNetwork, v1};
 use tokio::time::{sleep, timeout};
 
 use super::{NETWORK_OPTION, Plugin, TASK_OPTION};
@@ -37,9 +37,9 @@ impl Plugin {
         &self,
         engine: &Engine,
         network: &Joined,
-        task_id: &str,
+        task: &v1::Task,
     ) -> Result<Attachment, Failure> {
-        network.attachment(&self.networks, task_id).await?;
+        network.attachment(&self.networks, &task.id).await?;
         let _lock = self.mirroring.lock().await;
         let spec = self
             .networks
@@ -51,10 +51,15 @@ impl Plugin {
             .cloned();
         let spec =
             spec.ok_or_else(|| Failure::Temporary("a network of the task was removed".to_owned()))?;
+        let block = link_local::is_blocked(task)
+            .then(|| (link_local::BLOCKED.to_owned(), true.to_string()));
+        let options = [(TASK_OPTION.to_owned(), task.id.clone())]
+            .into_iter()
+            .chain(block);
         Ok(Attachment {
             network: ensure(engine, &spec, &self.list(engine).await?).await?,
             endpoint: EndpointSettings {
-                driver_opts: Some([(TASK_OPTION.to_owned(), task_id.to_owned())].into()),
+                driver_opts: Some(options.collect()),
                 ..Default::default()
             },
         })

@@ -94,7 +94,11 @@ async fn call(plugin: Arc<Plugin>, request: Request<Incoming>) -> io::Result<Val
         }
         "CreateEndpoint" => {
             let task_id = body["Options"][TASK_OPTION].as_str();
-            return match plugin.create_endpoint(&endpoint, &network, task_id).await {
+            let is_blocked = body["Options"][skep_model::link_local::BLOCKED].is_string();
+            return match plugin
+                .create_endpoint(&endpoint, &network, task_id, is_blocked)
+                .await
+            {
                 Ok(it) => Ok(
                     json!({"Interface": {"Address": it.address.to_string(), "MacAddress": it.mac()}}),
                 ),

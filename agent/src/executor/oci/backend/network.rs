@@ -7,7 +7,7 @@ use std::{
     os::unix::fs::symlink,
 };
 
-use skep_model::compose;
+use skep_model::{compose, link_local};
 use skep_network::{
     Attachment, Sandbox, Upstream,
     bridge::{self, Connection, Port, Request},
@@ -147,6 +147,7 @@ impl OciBackend {
                 .collect(),
             has_resolver,
             is_isolated: is_isolated(&setup.task),
+            blocks_link_local: link_local::is_blocked(&setup.task),
         };
         let (Ok(networks), true) = (&self.networks, has_resolver) else {
             return Ok((Some(request), None));
