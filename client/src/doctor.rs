@@ -16,6 +16,7 @@ mod domains;
 mod encryption;
 mod facts;
 mod finding;
+mod health;
 mod images;
 mod jobs;
 mod machine;
@@ -114,6 +115,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     findings.extend(disks::check(&facts.account, &facts.services));
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);
+    health::check(facts, &mut findings);
     receivers::check(facts, &mut findings);
     users::check(facts, &mut findings);
     causes::link(facts, &mut findings);

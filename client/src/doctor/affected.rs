@@ -44,7 +44,7 @@ fn of_topic(facts: &Facts, topic: &Topic) -> BTreeSet<String> {
         Kind::Primary | Kind::Damage | Kind::ForeignWriter | Kind::HiddenVolume => {
             of_volumes(facts, &[rest])
         }
-        Kind::Disk | Kind::Path => of_node(facts, first),
+        Kind::Disk | Kind::DiskFault | Kind::Shortage | Kind::Path => of_node(facts, first),
         _ => BTreeSet::new(),
     }
 }

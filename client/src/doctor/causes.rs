@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::{constraint, https::is_proxy, node, reason::Waiting};
+use skep_model::{constraint, disk_fault, https::is_proxy, node, reason::Waiting};
 use skep_proto::v1::{Node, Service, Task, node_spec::Availability, node_status::State};
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 pub(super) fn absence(node: &Node) -> Option<Topic> {
     match (node.status().state(), node.spec().availability()) {
         (State::Down, _) => Some(Kind::NodeDown.of(node::name(node))),
+        _ if disk_fault::is_reported(node) => Some(Kind::DiskFault.of(node::name(node))),
         (_, Availability::Active) => None,
         _ => Some(Kind::NodeDrained.on(node::name(node))),
     }

@@ -13,6 +13,7 @@ use super::{
     encryption::overlay_address,
     facts::Facts,
     finding::{Diagnosis, Severity},
+    health,
     topic::{Kind, Topic},
 };
 
@@ -25,6 +26,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     let name = |id: &str| ready.clone().find(|it| it.id == id).map(node::name);
     let shared = shared_addresses(facts, ready.clone());
     let is_behind = |id: &String| shared.values().flatten().any(|node| node.id == *id);
+    let has_other_cause =
+        |id: &String| is_behind(id) || facts.node(id).is_some_and(health::is_impaired);
     for (address, nodes) in &shared {
         let names = Vec::from_iter(nodes.iter().map(|node| node::name(node))).join(", ");
         findings.push(Diagnosis {
@@ -41,7 +44,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
     for report in &facts.reports {
         for problem in &report.problems {
             if !problem.peer_id.is_empty()
-                && (is_behind(&report.node_id) || is_behind(&problem.peer_id))
+                && [&report.node_id, &problem.peer_id]
+                    .into_iter()
+                    .any(has_other_cause)
             {
                 continue;
             }

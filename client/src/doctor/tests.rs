@@ -671,6 +671,52 @@ fn the_disk_of_another_node_is_found_before_it_is_full_and_keeps_its_id() {
 }
 
 #[test]
+fn a_stalled_disk_is_named_with_its_directory() {
+    let finding = found(|facts| report(&mut facts.nodes[2], "skep.disk-fault", "stalled /my disk"));
+    assert_eq!(finding.topic.id, "disk-fault/host-3");
+    assert_eq!(
+        finding.problem,
+        "host-3 cannot complete a write: the disk with /my disk is stalled"
+    );
+}
+
+#[test]
+fn a_shortage_names_the_culprit_and_the_task_that_was_killed() {
+    let problem = |culprit: Option<&str>, age: i64| {
+        let mut facts = healthy();
+        let mut killed = facts.tasks[0].clone();
+        killed.node_id.clone_from(&facts.nodes[2].id);
+        killed.service_annotations_mut().name = "web".to_owned();
+        killed.set_desired_state(TaskState::Shutdown);
+        killed.status_mut().err =
+            "task: non-zero exit (137): its server ran out of memory".to_owned();
+        killed.status_mut().timestamp = at(NOW - age);
+        facts.tasks.push(killed);
+        if let Some(culprit) = culprit {
+            report(&mut facts.nodes[2], "skep.shortage.memory", culprit);
+        }
+        let mut findings = findings(&facts).into_iter();
+        findings
+            .find(|finding| finding.topic.id == "shortage/host-3/memory")
+            .map(|finding| finding.problem)
+    };
+    assert_eq!(
+        problem(None, 5).unwrap(),
+        "host-3 ran out of memory, and the kernel killed a task of web"
+    );
+    assert!(
+        problem(Some("leak"), 5)
+            .unwrap()
+            .contains("which leak uses up, and the kernel killed a task of web")
+    );
+    assert_eq!(
+        problem(Some("leak"), 700).unwrap(),
+        "host-3 is running out of memory, which leak uses up"
+    );
+    assert_eq!(problem(None, 700), None);
+}
+
+#[test]
 fn all_findings_of_a_dead_server_are_one_incident() {
     let mut facts = healthy();
     raft(&mut facts).quorum.as_mut().unwrap().reachable = 2;

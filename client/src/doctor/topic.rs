@@ -93,6 +93,8 @@ kinds! {
     NodeDrained = "node-drained", "nodes", 40, "Tasks or standbys wait for a node that is drained or paused.";
     UserKey = "user-key", "users", 0, "The key of a user or a pipeline expires within 14 days, or has expired in the last 14 days.";
     Address = "address", "https", 0, "Tasks run, but a domain or a published port of their service does not answer.";
+    DiskFault = "disk-fault", "disk", 20, "A disk with a node's state or data is stalled, read-only or failing.";
+    Shortage = "shortage", "resources", 0, "A service uses up the memory, the processes or the disk of a node.";
 }
 
 /// The subject of a finding, and its relation to others.
