@@ -131,6 +131,10 @@ pub struct Run {
     /// permanently. They are removed and cannot return.
     #[arg(long)]
     pub force_new_cluster: bool,
+    /// Addresses from which the networks of a new cluster get their subnets. An existing cluster keeps its pool [default:
+    /// 10.0.0.0/8].
+    #[arg(long, value_name = "SUBNET", env = "SWARM_DEFAULT_ADDR_POOL", value_parser = address_pool)]
+    pub default_addr_pool: Option<ipnet::Ipv4Net>,
     /// Storage format of a new manager's Raft log. An existing log keeps its format.
     #[arg(long, value_enum, env = "SWARM_RAFT_LOG", default_value_t = RaftLog::Segments)]
     pub raft_log: RaftLog,
@@ -417,6 +421,13 @@ pub struct Dev {
     /// Command for the three processes of the service [default: print the time every second].
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
+}
+
+/// The ingress network takes the first subnet, so a smaller pool would leave too few.
+fn address_pool(text: &str) -> Result<ipnet::Ipv4Net, &'static str> {
+    let pool = text.parse::<ipnet::Ipv4Net>().ok();
+    pool.filter(|pool| (8..=20).contains(&pool.prefix_len()) && *pool == pool.trunc())
+        .ok_or("expected an IPv4 subnet from /8 to /20, such as 10.72.0.0/14")
 }
 
 #[cfg(test)]

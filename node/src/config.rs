@@ -40,6 +40,8 @@ pub struct Config {
     pub executor: Arc<dyn Executor>,
     /// The generic resources that the node offers.
     pub generic_resources: Vec<GenericResource>,
+    /// The address pool of a cluster that this node creates. `None` means the default.
+    pub address_pool: Option<ipnet::Ipv4Net>,
     /// This node's UDP port for overlay networks. `None` means that of the cluster.
     pub vxlan_port: Option<u16>,
     /// Whether the node accepts tasks. This applies only to the first start.

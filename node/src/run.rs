@@ -218,6 +218,7 @@ fn config(args: Run, executor: Arc<dyn Executor>) -> anyhow::Result<Config> {
         hostname,
         executor,
         vxlan_port: args.vxlan_port,
+        address_pool: args.default_addr_pool,
         generic_resources: generic_resource::parse(&args.generic_resource)
             .map_err(anyhow::Error::msg)?,
         availability: match args.availability {

@@ -210,6 +210,7 @@ impl Cluster {
             executor: self.executor.clone(),
             generic_resources: Vec::new(),
             vxlan_port: None,
+            address_pool: None,
             availability: match self.swarm {
                 Some(_) => Availability::Drain,
                 None => Availability::Active,

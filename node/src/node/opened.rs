@@ -19,6 +19,9 @@ use crate::{
     state_dir::{self, StateDir},
 };
 
+/// The prefix length of the subnets from a pool in the settings. It is also the default of Docker.
+const SUBNET_SIZE: u32 = 24;
+
 /// A node that has not started yet. It has locked its state directory and looked for its certificate there.
 pub(crate) struct Opened {
     config: Config,
@@ -58,11 +61,16 @@ impl Opened {
             },
         };
         load_addresses(&state_dir)?.replace(&mut config);
+        let networks = config.address_pool.map(|pool| NetworkSettings {
+            address_pools: vec![pool.to_string()],
+            subnet_size: SUBNET_SIZE,
+            ..NetworkSettings::default()
+        });
         Ok(Self {
             config,
             state_dir,
             certificate,
-            networks: NetworkSettings::default(),
+            networks: networks.unwrap_or_default(),
         })
     }
 

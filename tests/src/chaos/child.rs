@@ -91,6 +91,7 @@ pub async fn run(args: Child) -> anyhow::Result<ExitCode> {
         executor: Arc::new(NullExecutor),
         generic_resources: Vec::new(),
         vxlan_port: None,
+        address_pool: None,
         availability: Availability::Drain,
         on_stop: OnStop::Keep,
         dialer: Arc::new(ProxyDialer(args.via.into_iter().collect())),

@@ -28,6 +28,7 @@ fn config(dir: &std::path::Path, join: Option<(&str, &str)>) -> Config {
         hostname: "stranger".to_owned(),
         executor: Arc::new(NullExecutor),
         vxlan_port: None,
+        address_pool: None,
         generic_resources: Vec::new(),
         availability: Availability::Active,
         on_stop: OnStop::Keep,

@@ -80,6 +80,7 @@ async fn a_second_manager_recovers_from_a_crash_during_its_join() {
         hostname: "manager-2".to_owned(),
         executor: Arc::new(NullExecutor),
         vxlan_port: None,
+        address_pool: None,
         generic_resources: Vec::new(),
         availability: Availability::Active,
         on_stop: OnStop::Keep,
