@@ -8,6 +8,7 @@ mod dial_stdio;
 pub(crate) mod docker;
 pub(crate) mod doctor;
 pub(crate) mod documents;
+mod drain;
 pub(crate) mod env;
 pub(crate) mod events;
 mod git;

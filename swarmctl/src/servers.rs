@@ -1,8 +1,9 @@
-//! Servers that `swarmctl cluster setup`, `upgrade` and `remove` change through ssh.
+//! Servers that `swarmctl cluster setup`, `upgrade`, `reboot` and `remove` change through ssh.
 
 mod checks;
 mod facts;
 mod method;
+pub(crate) mod order;
 mod programs;
 mod release;
 mod shell;
@@ -13,20 +14,21 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
+use skep_client::{Client, usage::Meter};
 
 pub(crate) use crate::host::QUICK;
 use crate::{
     Error,
     commands::session::Session,
-    host::Ssh,
+    host::{Contexts, Ssh},
     output::{Format, Table},
 };
 pub(crate) use checks::Findings;
 pub(crate) use facts::{Facts, Member, Trial};
 pub(crate) use method::Method;
 pub(crate) use programs::{NEEDRESTART, Supply, UNIT};
-pub(crate) use shell::SLOW;
 use shell::Shell;
+pub(crate) use shell::{SLOW, SshErrors};
 pub(crate) use view::{View, votes};
 
 /// The most servers of one command. Each has an ssh process until the command ends.
@@ -67,8 +69,9 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    async fn open(ssh: &Ssh) -> Result<Self, String> {
-        let mut shell = Shell::open(ssh).await?;
+    /// Logs in, and reads the facts.
+    pub async fn open(ssh: &Ssh, errors: SshErrors) -> Result<Self, String> {
+        let mut shell = Shell::open(ssh, errors).await?;
         let now = || jiff::Timestamp::now().as_duration().as_secs_f64();
         let before = now();
         let time = shell.run(&["clock"], QUICK).await?;
@@ -87,6 +90,14 @@ impl Server {
             facts,
             trial: Trial::default(),
         })
+    }
+
+    /// Returns the ID of its node, or an empty text.
+    pub fn node_id(&self) -> &str {
+        self.facts
+            .member
+            .as_ref()
+            .map_or("", |member| &member.node_id)
     }
 
     /// Runs a step that waits up to `limit` itself. The limit becomes its first argument.
@@ -121,13 +132,37 @@ pub(crate) async fn open(
     let mut servers = Vec::new();
     for host in hosts {
         session.print_line(&format!("{}: checking", host.name()))?;
-        match Box::pin(Server::open(host)).await {
+        match Box::pin(Server::open(host, SshErrors::Shown)).await {
             Ok(server) => servers.push(server),
             Err(error) => findings.error(host.name(), error),
         }
     }
     findings.compare(&Vec::from_iter(servers.iter().map(|it| &it.facts)));
     Ok(servers)
+}
+
+/// Returns the servers in the context whose nodes the cluster still has. `command` is a subcommand of `cluster`.
+pub(crate) fn saved(session: &Session<'_>, view: &View, command: &str) -> Result<Vec<Ssh>, Error> {
+    let contexts = Contexts::read()?;
+    let context = session
+        .manager
+        .context(&contexts)
+        .and_then(|name| contexts.contexts.get(&name));
+    let known = context.into_iter().flat_map(|it| &it.servers);
+    let known = known.filter(|(id, _)| view.node(id).is_some());
+    let hosts: Result<Vec<_>, _> = known.map(|(_, url)| Ssh::server(url)).collect();
+    match hosts.map_err(Error::Contexts)? {
+        hosts if hosts.is_empty() => Err(Error::Usage(format!(
+            "the context knows no servers of this cluster; name them: swarmctl cluster {command} root@HOST…"
+        ))),
+        hosts => Ok(hosts),
+    }
+}
+
+/// Whether a node answers a request of the leader. Leaders before version 0.2.0 cannot ask.
+pub(crate) async fn answers(client: &Client, id: &str) -> bool {
+    let reading = Meter::default().read(client).await;
+    reading.is_ok_and(|it| it.nodes.contains_key(id))
 }
 
 /// Ends the connections.

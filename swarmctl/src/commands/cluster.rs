@@ -8,6 +8,7 @@ mod join_token;
 mod key;
 mod ls;
 mod members;
+mod reboot;
 mod remove;
 mod setup;
 mod unlock;
@@ -34,6 +35,8 @@ pub(crate) enum ClusterCommand {
     Remove(remove::Remove),
     /// Upgrade swarmd on the servers through ssh, one at a time
     Upgrade(upgrade::Upgrade),
+    /// Reboot the servers through ssh, one at a time, and keep the applications up
+    Reboot(reboot::Reboot),
     /// Show the settings of the cluster and its join tokens
     Inspect(inspect::Inspect),
     /// Show the command that adds a worker or a manager
@@ -63,6 +66,7 @@ impl ClusterCommand {
             Self::Setup(command) => Box::pin(command.run(session)).await,
             Self::Remove(command) => Box::pin(command.run(session)).await,
             Self::Upgrade(command) => Box::pin(command.run(session)).await,
+            Self::Reboot(command) => Box::pin(command.run(session)).await,
             Self::Inspect(command) => command.run(session).await,
             Self::JoinToken(command) => command.run(session).await,
             Self::Update(command) => command.run(session).await,

@@ -74,6 +74,23 @@ impl Findings {
                 "it has no control groups; mount them at /sys/fs/cgroup",
             );
         }
+        if facts.has_cgroups && facts.lacks_memory_controller {
+            let text = "its kernel has turned off the memory controller, so no memory limit would hold; add \
+                        cgroup_enable=memory to its command line (on a Raspberry Pi: /boot/firmware/cmdline.txt), and reboot";
+            match facts.member {
+                Some(_) => self.warn(host, text),
+                None => self.error(host, text),
+            }
+        }
+        if facts.lacks_iptables_modules {
+            let text = "its kernel lacks modules of iptables, so a firewall that uses iptables would drop the packets of \
+                        containers; install them (with dnf: kernel-modules-extra)";
+            self.warn(host, text);
+        }
+        if facts.lacks_init && !facts.has_apt {
+            let text = "it has no init process for containers with `init: true`; unless dnf finds one, install catatonit or tini";
+            self.warn(host, text);
+        }
         for module in &facts.missing_modules {
             let text = format!(
                 "its kernel lacks the module {module}, which containers need; install the modules of the kernel"
@@ -84,9 +101,12 @@ impl Findings {
             let text =
                 "it has no apt-get for a Debian package; give --from a directory with the binaries";
             self.error(host, text);
-        } else if !facts.has_apt && !facts.missing_packages.is_empty() {
+        } else if !facts.has_apt && !facts.has_dnf && !facts.missing_packages.is_empty() {
             let packages = facts.missing_packages.join(", ");
-            self.error(host, format!("it has no apt-get; install {packages} there"));
+            self.error(
+                host,
+                format!("it has neither apt-get nor dnf; install {packages} there"),
+            );
         }
         if !["", method.program()].contains(&facts.program.as_str()) {
             let remedy = match &facts.program {
@@ -166,6 +186,19 @@ mod tests {
         edit(&mut facts);
         findings.installable(&facts, method);
         findings
+    }
+
+    #[test]
+    fn dnf_installs_packages_and_a_disabled_memory_controller_is_refused() {
+        let rocky = |facts: &mut Facts| {
+            (facts.has_apt, facts.has_dnf, facts.missing_packages) =
+                (false, true, vec!["crun".into()]);
+        };
+        assert_eq!(installable(Method::Programs, rocky), Findings::default());
+        installable(Method::Programs, |facts| {
+            facts.lacks_memory_controller = true
+        })
+        .assert_error("cgroup_enable=memory");
     }
 
     fn compare(edit: impl Fn(&mut Facts)) -> Findings {

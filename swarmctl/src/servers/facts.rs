@@ -1,8 +1,12 @@
 //! The facts that a server reports about itself, and about the programs that it has received.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ipnet::Ipv4Net;
 use x509_parser::{pem::parse_x509_pem, x509::AttributeTypeAndValue};
 
 /// The state of a server before any change.
@@ -16,15 +20,28 @@ pub(crate) struct Facts {
     pub kernel: String,
     /// As `uname -m` names it.
     pub processor: String,
-    /// Its addresses, without loopback and link-local ones.
+    /// Its addresses, without loopback and link-local ones, and without those of container networks.
     pub addresses: Vec<IpAddr>,
+    /// The destinations of its routes, without the default route.
+    pub routes: Vec<Ipv4Net>,
+    /// The address that ssh has dialled. Behind NAT, it is none of its own. Only setup looks it up.
+    pub dialled: Option<IpAddr>,
+    /// The addresses in the settings of its swarmd, unless they are names.
+    pub listens_on: Option<SocketAddr>,
+    pub advertises: Option<SocketAddr>,
     /// The address at which ssh has arrived.
     pub arrived_at: Option<IpAddr>,
     /// The least and the most seconds by which its clock is ahead of this machine's.
     pub clock: (f64, f64),
     pub has_systemd: bool,
     pub has_apt: bool,
+    pub has_dnf: bool,
     pub has_cgroups: bool,
+    pub lacks_memory_controller: bool,
+    /// Whether its iptables cannot load the rules that let the packets of containers pass.
+    pub lacks_iptables_modules: bool,
+    pub lacks_wireguard: bool,
+    pub lacks_init: bool,
     pub missing_modules: Vec<&'static str>,
     pub missing_packages: Vec<String>,
     pub member: Option<Member>,
@@ -112,7 +129,15 @@ impl Facts {
             addresses: report.list("addresses"),
             has_systemd: report.has("systemd"),
             has_apt: report.has("apt"),
+            has_dnf: report.has("dnf"),
             has_cgroups: report.has("cgroups"),
+            lacks_memory_controller: report.has("no-memory-controller"),
+            lacks_iptables_modules: report.has("no-iptables"),
+            lacks_wireguard: report.has("no-wireguard"),
+            lacks_init: report.has("no-init"),
+            routes: report.list("routes"),
+            listens_on: report.text("listen").parse().ok(),
+            advertises: report.text("advertise").parse().ok(),
             missing_modules: modules
                 .filter(|it| report.has(&format!("no-{it}")))
                 .collect(),

@@ -28,6 +28,14 @@ const MAX_ANSWER: u64 = 64 << 10;
 
 const LOST: &str = "the ssh connection has ended";
 
+/// Whether the user sees the errors of ssh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SshErrors {
+    Shown,
+    /// The server is expected to refuse logins for a while.
+    Hidden,
+}
+
 /// A root shell on a server. The server removes its temporary files when the connection ends.
 pub(crate) struct Shell {
     child: Child,
@@ -40,8 +48,8 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    /// Logs in. ssh asks its questions and prints its errors on the terminal.
-    pub async fn open(ssh: &Ssh) -> Result<Self, String> {
+    /// Logs in. ssh asks its questions on the terminal.
+    pub async fn open(ssh: &Ssh, errors: SshErrors) -> Result<Self, String> {
         let program = ssh_program();
         let mut child = Command::new(&program)
             .args(["-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"])
@@ -50,7 +58,10 @@ impl Shell {
             .arg(LOGIN)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(skep_client::relayed_stderr())
+            .stderr(match errors {
+                SshErrors::Shown => skep_client::relayed_stderr(),
+                SshErrors::Hidden => Stdio::null(),
+            })
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| {

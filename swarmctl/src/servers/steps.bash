@@ -1,4 +1,4 @@
-# The steps of `swarmctl cluster setup`, `upgrade` and `remove` on a server. bash runs this file as root, from standard input.
+# The steps of `swarmctl cluster setup`, `upgrade`, `reboot` and `remove` on a server. bash runs this file as root, from standard input.
 #
 # A request follows on the same input: the number of its words, then the name of a step and its arguments. Each of these
 # ends with a zero byte. No shell parses the arguments, and they appear on no command line.
@@ -46,11 +46,21 @@ program() { unit ExecStart | sed -nE 's/^\{ path=([^ ]*).*/\1/p'; }
 
 certificate() { echo "$(setting SWARM_STATE_DIR /var/lib/swarmd)/certificates/swarm-node.crt"; }
 
+has_init() { has tini || has tini-static || has catatonit || has docker-init; }
+
+has_module() { [ -d "/sys/module/$1" ] || grep -qw "$1" /proc/filesystems || modprobe -qn "$1" 2>/dev/null; }
+
+has_memory_controller() { grep -qsw memory /sys/fs/cgroup/cgroup.controllers || [ -d /sys/fs/cgroup/memory ]; }
+
+# Prints the lines of `ip` that do not concern the interfaces of containers.
+of_host() { ip -oneline "$@" | grep -vE '(: | dev )(docker|br-|podman|cni|virbr|lxdbr|veth|sk(ep-|v|[0-9a-f]+-))'; }
+
 # Prints the packages that containers need and this server lacks.
 missing() {
     has crun || has runc || echo crun
     has nft || echo nftables
-    has tini || has tini-static || has catatonit || has docker-init || echo tini
+    # Not each system with dnf has a package with an init process. Only `init: true` needs one.
+    has_init || ! has apt-get || echo tini
     has_roots || echo ca-certificates
     has apparmor_parser || ! grep -qs Y /sys/module/apparmor/parameters/enabled || echo apparmor
 }
@@ -82,13 +92,20 @@ step_facts() {
     echo "kernel=$(uname -r)"
     echo "processor=$(uname -m)"
     echo "missing=$(missing | tr '\n' ' ')"
-    echo "addresses=$({ ip -oneline address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
+    echo "routes=$(ip -4 -oneline route 2>/dev/null | grep -oE '^[0-9./]+' | sed -E '/\//!s|$|/32|' | head -n 1000 | tr '\n' ' ')"
+    echo "listen=$(setting SWARM_LISTEN_REMOTE_API '')"
+    echo "advertise=$(setting SWARM_ADVERTISE_ADDR '')"
+    echo "addresses=$({ set -o pipefail && of_host address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
     [ ! -d /run/systemd/system ] || echo systemd=1
     ! has apt-get || echo apt=1
+    ! has dnf || echo dnf=1
+    has_init || echo no-init=1
+    has_memory_controller || echo no-memory-controller=1
     ! grep -q ' cgroup2\? ' /proc/mounts || echo cgroups=1
-    for module in overlay vxlan; do
-        [ -d /sys/module/$module ] || grep -qw $module /proc/filesystems || modprobe -qn $module 2>/dev/null || echo "no-$module=1"
-    done
+    for module in overlay vxlan wireguard; do has_module $module || echo "no-$module=1"; done
+    # This only checks a rule. iptables exits with 1 if the kernel understands it, and says that a module is missing otherwise.
+    ! has iptables || ! iptables -C FORWARD -m addrtype --dst-type LOCAL -j MARK --set-mark 1 2>&1 | grep -qi 'module\|not supported' ||
+        echo no-iptables=1
     [ ! -e "$(certificate)" ] || echo "certificate=$(base64 -w 0 "$(certificate)")"
     directory=$(setting SWARM_STATE_DIR /var/lib/swarmd)
     [ ! -e $marker ] || [ -e "$(certificate)" ] || [ -e "$directory/joined" ] || echo "missing-state=$directory"
@@ -194,12 +211,26 @@ step_unlisten() {
     rm $work/listeners
 }
 
+# Installs the named packages. Systems differ in the runtime and the init process that they have.
+install_with_dnf() {
+    local package dnf=(dnf install --quiet --assumeyes --setopt=install_weak_deps=False)
+    has dnf || return 0
+    for package; do
+        "${dnf[@]}" "$package" || { [ "$package" = crun ] && "${dnf[@]}" runc; } || return
+    done
+    has_init || "${dnf[@]}" catatonit || "${dnf[@]}" tini || true
+}
+
 # Installs the received package, or the received programs with the unit $1 and the settings $2 for needrestart.
 # A package restarts a running swarmd.
 step_install() {
     local packages name
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
     mapfile -t packages < <(missing)
+    if ! has apt-get; then
+        install_with_dnf "${packages[@]}"
+        packages=()
+    fi
     # If one of several sources fails, the others may still have the packages.
     [ ${#packages[@]} = 0 ] || apt-get update -qq || true
     [ ! -e $work/skep.deb ] || packages+=(--reinstall "$work/skep.deb")
@@ -228,16 +259,30 @@ step_install() {
 # Stores the key $1 of the received backup. The next start then restores that.
 step_key() { (umask 077 && printf '%s\n' "$1" >$work/backup.key); }
 
-# Stores the lines of settings that follow $1, starts a new node, and waits up to $1 seconds for its certificate.
-step_start() {
-    local line names='SWARM_JOIN_ADDR|SWARM_JOIN_TOKEN'
-    [ ! -e "$(certificate)" ] || fail "it has become a member of a cluster since the checks"
+# Removes the settings whose names match $1, and stores the lines of settings that follow.
+store() {
+    local line names=$1
     for line in "${@:2}"; do names+="|${line%%=*}"; done
     mkdir -p /etc/default
-    umask 077
-    { grep -svE "^\s*($names)=" $settings || true; printf '%s\n' "${@:2}"; } >$settings.new
+    (umask 077 && { grep -svE "^\s*($names)=" $settings || true; printf '%s\n' "${@:2}"; } >$settings.new)
     sync $settings.new
     mv $settings.new $settings
+}
+
+# Stores the lines of settings with the new address of a member, and restarts it. Its tasks keep running.
+step_readdress() {
+    store SWARM_ADVERTISE_ADDR "$@"
+    systemctl restart swarmd.service || { step_log && return 1; }
+}
+
+# Tells a worker the address $1 of a manager.
+step_reconnect() { "$(program)" reconnect --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)" "$1"; }
+
+# Stores the lines of settings that follow $1, starts a new node, and waits up to $1 seconds for its certificate.
+step_start() {
+    [ ! -e "$(certificate)" ] || fail "it has become a member of a cluster since the checks"
+    umask 077
+    store 'SWARM_JOIN_ADDR|SWARM_JOIN_TOKEN|SWARM_ADVERTISE_ADDR' "${@:2}"
     # These files keep a node that has left its cluster from joining with the same token.
     rm -f $marker "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
     if [ -e $work/backup.key ]; then
@@ -263,6 +308,19 @@ step_replace() {
     if [ "$(unit InvocationID)" = "$before" ]; then
         systemctl restart swarmd.service || { step_log && return 1; }
     fi
+}
+
+# Runs the user's command $1. A daemon that it starts must not keep the output of this step open.
+step_command() {
+    local code=0
+    mkdir -p $work
+    DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 bash -c "$1" >$work/output 2>&1 || code=$?
+    [ $code = 0 ] || fail "it has exited with $code. The end of its output:"$'\n'"$(tail -n 20 $work/output)"
+}
+
+step_reboot() {
+    rm -rf $work
+    systemctl reboot
 }
 
 # Asks the load balancers at the addresses after $2, inside of the network $2. Each returns a question about a task that

@@ -1,14 +1,18 @@
 //! `swarmctl cluster setup`.
 
+mod addresses;
 mod context;
+mod defaults;
 mod encryption;
+mod moved;
+mod network;
 mod plan;
 mod ports;
 mod restore;
 mod setting;
 pub(super) mod successors;
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -27,12 +31,16 @@ use crate::{
         UNIT, View,
     },
 };
+use addresses::{Choices, Given};
+use moved::Moves;
 use plan::Part;
 use restore::Restore;
 use setting::Setting;
 
 /// The settings that setup writes by itself.
-const OWN_SETTINGS: [&str; 3] = [
+const OWN_SETTINGS: [&str; 5] = [
+    defaults::POOL,
+    "SWARM_ADVERTISE_ADDR",
     "SWARM_LISTEN_REMOTE_API",
     "SWARM_JOIN_ADDR",
     "SWARM_JOIN_TOKEN",
@@ -41,7 +49,7 @@ const OWN_SETTINGS: [&str; 3] = [
 /// Installs swarmd on servers through ssh, makes them a cluster, and selects a context for it.
 ///
 /// It checks all servers before it changes any. If the first server is a member of a cluster, the new servers join
-/// that cluster. Members are never changed, so the command can be repeated. --context names the context.
+/// that cluster. A member is changed only if its address has changed, so the command can be repeated. --context names the context.
 #[derive(Debug, Args)]
 pub(crate) struct Setup {
     /// Servers with systemd, each as [USER@]HOST[:PORT]. The user is root, or may use sudo without a password
@@ -51,10 +59,13 @@ pub(crate) struct Setup {
     /// new servers, otherwise 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
     managers: Option<u8>,
-    /// Network in which the nodes reach each other, such as 10.0.0.0/24 [default: each uses the address at which ssh
-    /// arrives]
+    /// Network in which the nodes reach each other, such as 10.0.0.0/24 [default: the first that works, of a private
+    /// network, the public or dialled IPv4 addresses, and IPv6]
     #[arg(long, value_name = "SUBNET")]
     subnet: Option<IpNet>,
+    /// Address at which the other nodes reach one server, such as root@a=203.0.113.7. Can be repeated
+    #[arg(long, value_name = "SERVER=IP")]
+    address: Vec<Given>,
     /// Setting of swarmd on the new servers, such as SWARM_EXECUTOR=oci. Can be repeated
     #[arg(short, long, value_name = "NAME=VALUE")]
     env: Vec<Setting>,
@@ -80,6 +91,10 @@ struct Plan {
     view: View,
     parts: Vec<Part>,
     context: String,
+    /// The members that have got a new address.
+    moves: Moves,
+    /// The settings that only the first server of a new cluster gets.
+    founding: Vec<Setting>,
 }
 
 impl Setup {
@@ -92,6 +107,9 @@ impl Setup {
             None => None,
         };
         let mut servers = servers::open(session, &self.servers, &mut findings).await?;
+        for server in &mut servers {
+            server.facts.dialled = network::dialled(&server.ssh).await;
+        }
         let done = async {
             let plan = self
                 .check(
@@ -102,18 +120,18 @@ impl Setup {
                     findings,
                 )
                 .await?;
+            let Some(plan) = plan else { return Ok(()) };
             if self.flags.dry_run {
                 if plan.client.is_none() && restore.is_none() {
                     session.print_line("These servers would become a new cluster. To add them to one, name a member first.")?;
-                    let mut addresses = plan.parts.iter().filter_map(|part| part.address);
-                    session.print_line(match addresses.any(is_public) && !self.no_encryption {
+                    session.print_line(match self.wants_encryption(&plan.parts) {
                         true => {
                             "Their traffic would be encrypted, if the tunnel between them works."
                         }
                         false => "Their traffic would be plain text.",
                     })?;
                 }
-                return print(session, &servers, &plan.parts, "would join");
+                return print(session, &servers, &plan, "would join");
             }
             self.apply(session, &mut servers, plan, restore).await
         };
@@ -122,6 +140,12 @@ impl Setup {
         done
     }
 
+    fn wants_encryption(&self, parts: &[Part]) -> bool {
+        let mut addresses = parts.iter().filter_map(|part| part.address);
+        !self.no_encryption && addresses.any(|address| is_public(address.advertised))
+    }
+
+    /// Returns `None` if a dry run ends early, because the cluster may answer only after a change of addresses.
     async fn check(
         &self,
         session: &mut Session<'_>,
@@ -129,7 +153,7 @@ impl Setup {
         supply: &mut Supply,
         restore: Option<&Restore>,
         mut findings: Findings,
-    ) -> Result<Plan, Error> {
+    ) -> Result<Option<Plan>, Error> {
         let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
         for new in facts.iter().filter(|it| it.member.is_none()) {
             findings.installable(new, supply.method(new));
@@ -141,16 +165,34 @@ impl Setup {
         let entrance = has_first
             .then(|| plan::entrance(&facts, &mut findings))
             .flatten();
+        let choices = Choices {
+            subnet: self.subnet,
+            given: &self.address,
+        };
+        choices.check(&facts, &mut findings);
+        let moves = Moves::find(&facts, choices, &mut findings);
         servers::settle(session, &mut findings)?;
 
         let (mut client, mut view) = (None, View::default());
         if let Some(entrance) = entrance {
-            view = View::read(client.insert(connect(&servers[entrance]).await?)).await?;
+            if !moves.is_empty() {
+                if self.flags.dry_run {
+                    return moves.print(session, servers, "would get").map(|()| None);
+                }
+                moves.print(session, servers, "gets")?;
+                Box::pin(moves.apply(servers, entrance, self.flags.timeout)).await?;
+            }
+            let client = client.insert(connect(&servers[entrance]).await?);
+            if !moves.is_empty() {
+                Box::pin(moves.finish(client, servers, entrance, self.flags.timeout)).await?;
+            }
+            view = View::read(client).await?;
             restore.inspect(|restore| restore.check(&view, &mut findings));
         }
         let entrance = entrance.unwrap_or(0);
         let managers = self.managers.map(usize::from);
-        let parts = plan::parts(&facts, &view, managers, self.subnet, &mut findings);
+        let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
+        let mut parts = plan::parts(&facts, &view, managers, &mut findings);
         let given = session.manager.new_context()?;
         let target = context::Target {
             view: &view,
@@ -186,10 +228,32 @@ impl Setup {
         }
         servers::settle(session, &mut findings)?;
 
+        let is_new_cluster = client.is_none() && restore.is_none();
+        let mut founding = Vec::new();
         if parts.iter().any(|it| it.is_new) {
-            let checked = ports::check(servers, &parts, &view, &mut findings).await;
-            findings.errors.extend(checked.err());
+            let pool = defaults::address_pool(&facts);
+            let chosen = Box::pin(network::choose(
+                servers,
+                &mut parts,
+                &view,
+                choices,
+                &mut findings,
+            ))
+            .await;
+            let chosen = chosen.unwrap_or_else(|error| {
+                findings.errors.push(error);
+                None
+            });
             servers::settle(session, &mut findings)?;
+            if let Some(chosen) = chosen {
+                chosen
+                    .text
+                    .lines()
+                    .try_for_each(|line| session.print_line(line))?;
+                if is_new_cluster && !self.flags.dry_run && self.wants_encryption(&parts) {
+                    encryption::ask(session, servers, chosen.is_tunnel_closed)?;
+                }
+            }
             servers::try_programs(session, new(servers), supply, &mut findings).await?;
             servers::settle(session, &mut findings)?;
             let known = &new(servers)[0].trial.settings;
@@ -199,15 +263,27 @@ impl Setup {
                     findings.error("--env", text);
                 }
             }
+            let is_open = known.iter().any(|name| name == defaults::POOL)
+                && self.env.iter().all(|it| it.name != defaults::POOL);
+            match pool {
+                _ if !is_new_cluster || !is_open => {}
+                Some(pool) => {
+                    session.print_line(&format!("Networks get their addresses from {pool}."))?;
+                    founding.push(Setting::new(defaults::POOL, &pool.to_string()));
+                }
+                None => findings.error("addresses", format!("the servers have routes to all usual address pools; name a free one with --env {}=SUBNET", defaults::POOL)),
+            }
             servers::settle(session, &mut findings)?;
         }
-        Ok(Plan {
+        Ok(Some(Plan {
             entrance,
             client,
             view,
             parts,
             context,
-        })
+            moves,
+            founding,
+        }))
     }
 
     async fn apply(
@@ -244,9 +320,19 @@ impl Setup {
                     let handed = restore.hand_over(first).await;
                     handed.map_err(|error| stopped(&first.facts, "restore", &error))?;
                 }
-                let started = self.start(first, &plan.parts[0], None).await;
+                let started = self
+                    .start(first, &plan.parts[0], &plan.founding, None)
+                    .await;
                 started.map_err(|error| stopped(&first.facts, "start", &error))?;
-                connect(first).await?
+                let client = connect(first).await?;
+                if restore.is_none() {
+                    let is_up = async |view: &View| view.check_up(first.node_id(), true);
+                    // If the node does not become ready, its join below fails with the log.
+                    if let Ok(view) = View::wait(&client, self.flags.timeout, is_up).await {
+                        defaults::protect(&client, view).await?;
+                    }
+                }
+                client
             }
         };
         save(servers, &plan)?;
@@ -263,7 +349,7 @@ impl Setup {
         let traffic = encryption::arrange(session, &client, servers, is_declined, limit);
         let traffic = Box::pin(traffic).await?;
         let view = View::read(&client).await?;
-        print(session, servers, &plan.parts, "joined")?;
+        print(session, servers, &plan, "joined")?;
         let mixed = mixed_versions(&view.nodes);
         session.print_warnings(&Vec::from_iter(mixed.map(|versions| {
             format!("the nodes run different versions: {versions}; run `swarmctl cluster upgrade`")
@@ -290,7 +376,7 @@ impl Setup {
         if server.facts.member.is_none() {
             session.print_line(&format!("{}: joining", server.facts.host))?;
             let view = View::read(client).await?;
-            let started = self.start(server, part, Some(&view)).await;
+            let started = self.start(server, part, &[], Some(&view)).await;
             started.map_err(|error| stopped(&server.facts, "start", &error))?;
         }
         let id = server.facts.member.clone().unwrap_or_default().node_id;
@@ -307,18 +393,11 @@ impl Setup {
         &self,
         server: &mut Server,
         part: &Part,
+        founding: &[Setting],
         cluster: Option<&View>,
     ) -> Result<(), String> {
-        let address = SocketAddr::new(
-            part.address.ok_or("it has no address")?,
-            ports::CLUSTER_PORT,
-        );
-        let mut settings = self.env.clone();
-        // A worker needs this when it is promoted.
-        settings.push(Setting::new(
-            "SWARM_LISTEN_REMOTE_API",
-            &address.to_string(),
-        ));
+        let address = part.address.ok_or("it has no address")?;
+        let mut settings = [&self.env[..], founding, &address.settings()].concat();
         if let Some(view) = cluster {
             let leader = view.members.iter().find(|it| it.leader);
             let tokens = view.cluster.root_ca().join_tokens();
@@ -382,13 +461,22 @@ fn save(servers: &[Server], plan: &Plan) -> Result<(), Error> {
 fn print(
     session: &mut Session<'_>,
     servers: &[Server],
-    parts: &[Part],
+    plan: &Plan,
     of_new: &str,
 ) -> Result<(), Error> {
-    let rows = servers.iter().zip(parts).map(|(server, part)| {
-        let result = if part.is_new { of_new } else { "unchanged" };
-        (&server.facts, part.is_manager, result)
-    });
+    let rows = servers
+        .iter()
+        .zip(&plan.parts)
+        .enumerate()
+        .map(|(index, (server, part))| {
+            let of_member = if plan.moves.has(index) {
+                "new address"
+            } else {
+                "unchanged"
+            };
+            let result = if part.is_new { of_new } else { of_member };
+            (&server.facts, part.is_manager, result)
+        });
     servers::print(session, &Vec::from_iter(rows))
 }
 

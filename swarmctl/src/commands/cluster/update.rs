@@ -4,13 +4,20 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum, builder::NonEmptyStringValueParser, value_parser};
 use skep_client::lookup;
-use skep_model::labels::{self, STRATEGY};
-use skep_proto::v1::{Cluster, ClusterSpec, KeyRotation};
+use skep_model::{
+    features::RESERVES,
+    labels::{self, STRATEGY},
+    link_local::Block,
+    node,
+    rights::Stacks,
+};
+use skep_proto::v1::{Cluster, ClusterSpec, KeyRotation, Node, NodeRole};
 
 use super::{change, key};
 use crate::{
     Error,
     commands::Session,
+    servers::View,
     spec::{LogFlags, STRATEGIES, values},
 };
 
@@ -22,6 +29,7 @@ use crate::{
     "autolock", "cert_expiry", "dispatcher_heartbeat", "task_history_limit", "snapshot_interval",
     "max_snapshots", "log_entries_for_slow_followers", "heartbeat_tick", "election_tick",
     "log_driver", "log_options", "rotate_join_token", "strategy", "mix_networks", "encrypt_networks",
+    "reserve", "block_link_local", "allow_link_local",
 ])))]
 pub(crate) struct Update {
     /// Require the unlock key after a restart of a manager. Enabling this prints the key
@@ -52,6 +60,15 @@ pub(crate) struct Update {
     /// Encrypt all overlay networks with WireGuard, including the routing mesh
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypt_networks: Option<bool>,
+    /// Keep memory, processes and disk space from containers, for the system and swarmd
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    reserve: Option<bool>,
+    /// Keep the new containers of these stacks from link-local addresses, such as a provider's metadata service
+    #[arg(long, value_name = "WHOSE", value_parser = Block::WORDS)]
+    block_link_local: Option<String>,
+    /// Exempt these stacks from that block, instead of the present ones. A name can end with *, and "" means none
+    #[arg(long, value_name = "STACK,...", value_parser = stacks)]
+    allow_link_local: Option<String>,
     /// Number of Raft log entries between two snapshots
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -95,6 +112,13 @@ impl Update {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
         let found = lookup::cluster(&client, &self.cluster).await?;
+        let blocks = self
+            .block_link_local
+            .as_deref()
+            .is_some_and(|block| block != Block::Off.word());
+        if blocks || self.reserve == Some(true) {
+            check_versions(&View::read(&client).await?.nodes)?;
+        }
         let was_locked = found.spec().encryption_config().auto_lock_managers;
         let rotation = KeyRotation {
             worker_join_token: self.rotate_join_token.contains(&Token::Worker),
@@ -137,9 +161,21 @@ impl Update {
         for (label, value) in [
             (labels::MIX.name, self.mix_networks),
             (labels::ENCRYPT.name, self.encrypt_networks),
+            (labels::RESERVE.name, self.reserve),
         ] {
             let labels = &mut spec.annotations_mut().labels;
             labels.extend(value.map(|it| (label.to_owned(), it.to_string())));
+        }
+        for (label, value) in [
+            (labels::BLOCK_LINK_LOCAL.name, &self.block_link_local),
+            (labels::LINK_LOCAL_STACKS.name, &self.allow_link_local),
+        ] {
+            let labels = &mut spec.annotations_mut().labels;
+            match value.as_deref() {
+                None => {}
+                Some("") => _ = labels.remove(label),
+                Some(value) => _ = labels.insert(label.to_owned(), value.to_owned()),
+            }
         }
         let raft = spec.raft_mut();
         for (place, said) in [
@@ -175,6 +211,27 @@ impl Update {
         }
         Ok(())
     }
+}
+
+/// Checks a list of stacks, which may be empty.
+fn stacks(text: &str) -> Result<String, String> {
+    let mut patterns = text.split(',').filter(|_| !text.is_empty());
+    patterns.try_for_each(|pattern| pattern.trim().parse::<Stacks>().map(drop))?;
+    Ok(text.to_owned())
+}
+
+/// Refuses the reserves and the block of link-local addresses while a node would ignore them.
+fn check_versions(nodes: &[Node]) -> Result<(), Error> {
+    let is_manager = |node: &Node| node.role() == NodeRole::Manager;
+    let mut old = nodes
+        .iter()
+        .filter(|node| RESERVES.needs_upgrade(node) || is_manager(node) && !RESERVES.is_on(node));
+    old.next().map_or(Ok(()), |node| {
+        Err(Error::Usage(format!(
+            "{} is a Docker manager or has an older swarmd, which would ignore this setting; upgrade it first with `swarmctl cluster upgrade`",
+            node::name(node)
+        )))
+    })
 }
 
 #[cfg(test)]
@@ -216,7 +273,8 @@ mod tests {
         let line = "update --cert-expiry=720h --dispatcher-heartbeat=10s --task-history-limit=-1 \
                     --snapshot-interval=5 --max-snapshots=1 --log-entries-for-slow-followers=6 \
                     --heartbeat-tick=2 --election-tick=20 --log-driver=syslog --log-opt=a=b \
-                    --strategy=binpack --mix-networks=false --encrypt-networks";
+                    --strategy=binpack --mix-networks=false --encrypt-networks --reserve \
+                    --block-link-local=stacks --allow-link-local=shop,tools-*";
         let update = Line::try_parse_from(line.split_whitespace())
             .unwrap()
             .update;
@@ -235,6 +293,15 @@ mod tests {
         let labels =
             [labels::MIX.name, labels::ENCRYPT.name].map(|it| &spec.annotations().labels[it]);
         assert_eq!(labels, ["false", "true"]);
+        let names = [
+            labels::RESERVE.name,
+            labels::BLOCK_LINK_LOCAL.name,
+            labels::LINK_LOCAL_STACKS.name,
+        ];
+        assert_eq!(
+            names.map(|name| &spec.annotations().labels[name]),
+            ["true", "stacks", "shop,tools-*"]
+        );
         let raft = spec.raft();
         assert_eq!((raft.snapshot_interval, raft.keep_old_snapshots), (5, 1));
         assert_eq!(raft.log_entries_for_slow_followers, 6);

@@ -1,17 +1,15 @@
 //! `swarmctl cluster upgrade`.
 
-mod order;
-
 use clap::Args;
-use skep_client::{Client, usage::Meter};
+use skep_client::Client;
 use tokio::time::Instant;
 
 use super::key;
 use crate::{
     Error,
     commands::Session,
-    host::{Contexts, Ssh},
-    servers::{self, Findings, NEEDRESTART, SLOW, Server, ServerFlags, Supply, UNIT, View},
+    host::Ssh,
+    servers::{self, Findings, NEEDRESTART, SLOW, Server, ServerFlags, Supply, UNIT, View, order},
 };
 
 /// Replaces swarmd on the servers of a cluster through ssh, one after the other. Tasks keep running.
@@ -33,7 +31,7 @@ impl Upgrade {
         let client = session.connect().await?;
         let view = View::read(&client).await?;
         let hosts = match self.servers.is_empty() {
-            true => saved(session, &view)?,
+            true => servers::saved(session, &view, "upgrade")?,
             false => self.servers.clone(),
         };
         let mut findings = Findings::default();
@@ -56,7 +54,7 @@ impl Upgrade {
         let mut view = View::read(client).await?;
         for done in 0..servers.len() {
             // The leader can change at any time.
-            servers[done..].sort_by_key(|it| order::rank(&view, id(it)));
+            servers[done..].sort_by_key(|it| order::rank(&view, it.node_id()));
             let server = &mut servers[done];
             if server.trial.is_current || self.flags.dry_run {
                 continue;
@@ -76,14 +74,14 @@ impl Upgrade {
                 (false, true) => "would be upgraded",
                 (false, false) => "upgraded",
             };
-            (&it.facts, view.member(id(it)).is_some(), result)
+            (&it.facts, view.member(it.node_id()).is_some(), result)
         });
         servers::print(session, &Vec::from_iter(rows))
     }
 
     /// Upgrades one node. Returns the view in which it is back.
     async fn replace(&self, client: &Client, server: &mut Server) -> Result<View, String> {
-        let (id, limit) = (id(server).to_owned(), self.flags.timeout);
+        let (id, limit) = (server.node_id().to_owned(), self.flags.timeout);
         let before = View::wait(client, limit, async |view| {
             order::check_quorum(view, &id, &[])
         })
@@ -110,7 +108,7 @@ impl Upgrade {
             // The leader shows a node as ready until its heartbeats are overdue. So more proof is needed.
             let is_proven = before.version(&id) != version
                 || restarted.elapsed() > silence
-                || answers(client, &id).await;
+                || servers::answers(client, &id).await;
             is_proven
                 .then_some(())
                 .ok_or_else(|| format!("node {} does not answer", now.name(&id)))
@@ -133,6 +131,7 @@ async fn check(
     let view = View::read(client).await?;
     for server in &*servers {
         order::check_member(&server.facts, &view, &mut findings);
+        order::check_unit(&server.facts, &mut findings);
         findings.installable(&server.facts, supply.method(&server.facts));
     }
     servers::settle(session, &mut findings)?;
@@ -140,26 +139,26 @@ async fn check(
 
     let view = View::read(client).await?;
     let due = Vec::from_iter(servers.iter().filter(|it| !it.trial.is_current));
-    let due_ids = Vec::from_iter(due.iter().map(|it| id(it)));
+    let due_ids = Vec::from_iter(due.iter().map(|it| it.node_id()));
     for server in &*servers {
         let host = &server.facts.host;
-        let is_manager = view.member(id(server)).is_some();
+        let is_manager = view.member(server.node_id()).is_some();
         if server.trial.is_current {
             // An earlier attempt may have stopped at this node.
-            if let Err(problem) = view.check_up(id(server), is_manager) {
+            if let Err(problem) = view.check_up(server.node_id(), is_manager) {
                 let text = format!(
                     "it runs these binaries already, but {problem}; repair it, or leave it out"
                 );
                 findings.error(host, text);
             }
-        } else if let Err(problem) = order::check_quorum(&view, id(server), &due_ids) {
+        } else if let Err(problem) = order::check_quorum(&view, server.node_id(), &due_ids) {
             findings.error(host, problem);
         } else if is_manager && view.members.len() < 3 {
             let text = "with fewer than three managers, the cluster accepts no changes while this one restarts";
             findings.warn(host, text);
         }
     }
-    let left_out = order::left_out(&view, &Vec::from_iter(servers.iter().map(id)));
+    let left_out = order::left_out(&view, &Vec::from_iter(servers.iter().map(Server::node_id)));
     if !left_out.is_empty() {
         findings.warn(
             &left_out.join(", "),
@@ -167,32 +166,4 @@ async fn check(
         );
     }
     servers::settle(session, &mut findings)
-}
-
-/// Returns the servers in the context whose nodes the cluster still has.
-fn saved(session: &Session<'_>, view: &View) -> Result<Vec<Ssh>, Error> {
-    let contexts = Contexts::read()?;
-    let context = session
-        .manager
-        .context(&contexts)
-        .and_then(|name| contexts.contexts.get(&name));
-    let known = context.into_iter().flat_map(|it| &it.servers);
-    let known = known.filter(|(id, _)| view.node(id).is_some());
-    let hosts: Result<Vec<_>, _> = known.map(|(_, url)| Ssh::server(url)).collect();
-    match hosts.map_err(Error::Contexts)? {
-        hosts if hosts.is_empty() => Err(Error::Usage(
-            "the context knows no servers of this cluster; name them: swarmctl cluster upgrade root@HOST…".to_owned(),
-        )),
-        hosts => Ok(hosts),
-    }
-}
-
-/// Whether a node answers a request of the leader. Leaders before version 0.2.0 cannot ask.
-async fn answers(client: &Client, id: &str) -> bool {
-    let reading = Meter::default().read(client).await;
-    reading.is_ok_and(|it| it.nodes.contains_key(id))
-}
-
-fn id(server: &Server) -> &str {
-    server.facts.member.as_ref().map_or("", |it| &it.node_id)
 }

@@ -3,17 +3,14 @@
 use skep_client::{Client, lookup, resources};
 use skep_model::{features::VOLUMES, task::slot_name, volume::starts_empty};
 use skep_proto::{
-    skep::{
-        ForecastNodeRequest, LocalVolume, MoveLocalVolumeRequest, VolumeRecord,
-        forecast_client::ForecastClient,
-    },
-    v1::{ListServicesRequest, Node, UpdateNodeRequest, node_spec::Availability},
+    skep::{LocalVolume, MoveLocalVolumeRequest, VolumeRecord},
+    v1::{ListServicesRequest, Node},
 };
 
 use crate::{
     Error,
     commands::{
-        Session,
+        Session, drain,
         volume::{local::Copies, moving::move_volume},
     },
     output::{Table, node_name},
@@ -113,22 +110,12 @@ pub(super) async fn warn(
 pub(super) async fn forecast(
     session: &mut Session<'_>,
     client: &Client,
-    mut node: Node,
+    node: Node,
     will_move: bool,
 ) -> Result<(), Error> {
     let copies = Copies::read(client, "", &node.id).await?;
     let can_send = VOLUMES.is_on(&node);
-    node.spec_mut().set_availability(Availability::Drain);
-    let update = Some(UpdateNodeRequest {
-        node_version: node.meta().version,
-        node_id: node.id,
-        spec: node.spec,
-    });
-    let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
-    let forecast = forecasts
-        .forecast_node(ForecastNodeRequest { update })
-        .await?
-        .into_inner();
+    let forecast = drain::forecast(client, node).await?;
     if !session.is_for_people() {
         session.print_result(&forecast, "")?;
         return copies

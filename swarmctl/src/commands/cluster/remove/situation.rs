@@ -3,14 +3,17 @@
 use skep_client::{Client, resources};
 use skep_model::{features::VOLUMES, task::slot_name, volume::account::Account};
 use skep_proto::{
-    skep::{ClusterImage, ForecastNodeRequest, forecast_client::ForecastClient},
-    v1::{ListTasksRequest, Node, Task, TaskState, UpdateNodeRequest, node_spec::Availability},
+    skep::ClusterImage,
+    v1::{Node, Task, TaskState},
 };
 use skep_proto_internal::inventory::InventoryDepth;
 
 use crate::{
     Error,
-    commands::volume::local::account,
+    commands::{
+        drain::{self, tasks},
+        volume::local::account,
+    },
     servers::{Facts, View},
 };
 
@@ -88,14 +91,6 @@ impl Situation {
     }
 }
 
-pub(super) async fn tasks(client: &Client) -> Result<Vec<Task>, Error> {
-    let listed = client
-        .control()
-        .list_tasks(ListTasksRequest::default())
-        .await?;
-    Ok(listed.into_inner().tasks)
-}
-
 /// Whether the task of a service has a process on a node, or is about to have one.
 pub(super) fn is_on(task: &Task, node_id: &str) -> bool {
     task.node_id == node_id
@@ -108,19 +103,9 @@ pub(super) async fn images(client: &Client) -> Result<Vec<ClusterImage>, Error> 
     Ok(records.into_iter().map(|(_, image)| image).collect())
 }
 
-async fn homeless(client: &Client, mut node: Node, tasks: &[Task]) -> Result<Vec<Homeless>, Error> {
-    node.spec_mut().set_availability(Availability::Drain);
-    let update = Some(UpdateNodeRequest {
-        node_version: node.meta().version,
-        node_id: node.id,
-        spec: node.spec,
-    });
-    let mut forecasts = ForecastClient::new(client.channel()).max_decoding_message_size(usize::MAX);
-    let forecast = forecasts
-        .forecast_node(ForecastNodeRequest { update })
-        .await?;
-    let waiting = forecast
-        .into_inner()
+async fn homeless(client: &Client, node: Node, tasks: &[Task]) -> Result<Vec<Homeless>, Error> {
+    let waiting = drain::forecast(client, node)
+        .await?
         .tasks
         .into_iter()
         .filter_map(|change| {

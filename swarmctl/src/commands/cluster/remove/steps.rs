@@ -12,12 +12,13 @@ use skep_proto::{
 use super::{
     super::change,
     plan::{Step, image_name, keepers, last_images, last_volumes},
-    situation::{images, is_on, tasks},
+    situation::{images, is_on},
 };
 use crate::{
     Error,
     commands::{
         Session,
+        drain::tasks,
         volume::{last_copy, local::Copies, moving::move_volume},
     },
     servers::{SLOW, Server, View},

@@ -73,6 +73,31 @@ fn inability(node: &Node) -> String {
     format!("{} cannot encrypt ({reason})", node::name(node))
 }
 
+/// Asks a user at a terminal before a new cluster begins that cannot encrypt its traffic between public addresses.
+pub(super) fn ask(
+    session: &mut Session<'_>,
+    servers: &[Server],
+    is_tunnel_closed: bool,
+) -> Result<(), Error> {
+    let unable = servers.iter().find(|server| server.facts.lacks_wireguard);
+    let reason =
+        unable.map(|server| format!("the kernel of {} lacks WireGuard", server.facts.host));
+    let reason =
+        reason.or_else(|| is_tunnel_closed.then(|| "the port for the tunnel is closed".to_owned()));
+    let Some(reason) = reason.filter(|_| servers.len() > 1 && session.io.input.is_none()) else {
+        return Ok(());
+    };
+    let question = format!(
+        "The traffic between the servers would cross the internet as plain text, because {reason}. Continue?"
+    );
+    session.io.confirm(&question).map_err(|_| {
+        Error::Servers(
+            "no server was changed; fix the cause and repeat the command, or add --no-encryption"
+                .to_owned(),
+        )
+    })
+}
+
 /// Encrypts the cluster if that is due and works. Returns a sentence about the result, unless that was a warning.
 pub(super) async fn arrange(
     session: &mut Session<'_>,
@@ -92,7 +117,7 @@ pub(super) async fn arrange(
             .iter()
             .map(|service| &*service.spec().annotations().name),
     );
-    let named = Vec::from_iter(servers.iter().map(node_id));
+    let named = Vec::from_iter(servers.iter().map(Server::node_id));
     let mut choice = choose(&view, &names, &named, is_declined);
     if choice == Choice::Prove || names.contains(&PROBE) {
         if choice == Choice::Prove {
@@ -136,14 +161,6 @@ pub(super) async fn arrange(
             Ok(Some("The traffic between the nodes is encrypted."))
         }
     }
-}
-
-fn node_id(server: &Server) -> &str {
-    server
-        .facts
-        .member
-        .as_ref()
-        .map_or("", |member| &member.node_id)
 }
 
 async fn set(client: &Client, value: Option<bool>) -> Result<(), Error> {
@@ -215,7 +232,7 @@ async fn prove(client: &Client, servers: &mut [Server], limit: Duration) -> Resu
     let balancers = &Vec::from_iter(view.nodes.iter().filter_map(Balancer::of));
     let mut proofs = Vec::new();
     for server in servers {
-        let Some(own) = balancers.iter().find(|own| own.node.id == node_id(server)) else {
+        let Some(own) = balancers.iter().find(|own| own.node.id == server.node_id()) else {
             continue;
         };
         proofs.push(async move {

@@ -1,9 +1,6 @@
-//! Decides which servers join which cluster, in which role and with which address.
+//! Decides which servers join which cluster, and in which role.
 
-use std::net::IpAddr;
-
-use ipnet::IpNet;
-
+use super::addresses::Address;
 use crate::servers::{Facts, Findings, View, votes};
 
 /// The number of managers, unless the user asks for another one. Such a cluster survives the loss of any server.
@@ -14,8 +11,8 @@ const MANAGERS: usize = 3;
 pub(super) struct Part {
     pub is_new: bool,
     pub is_manager: bool,
-    /// The address at which the other nodes reach a new server.
-    pub address: Option<IpAddr>,
+    /// The address of a new server, once the network is chosen.
+    pub address: Option<Address>,
 }
 
 /// Checks the memberships. Returns the index of a manager of the cluster, or `None` if there is no cluster yet.
@@ -69,7 +66,6 @@ pub(super) fn parts(
     servers: &[&Facts],
     view: &View,
     managers: Option<usize>,
-    subnet: Option<IpNet>,
     findings: &mut Findings,
 ) -> Vec<Part> {
     let new = servers.iter().filter(|it| it.member.is_none()).count();
@@ -97,21 +93,10 @@ pub(super) fn parts(
             });
             continue;
         }
-        let address = address(facts, subnet).map_err(|text| findings.error(host, text));
-        if let Ok(address) = address {
-            let mut others = parts.iter().filter_map(|it| it.address);
-            if others.any(|it| it == address || it.is_ipv4() != address.is_ipv4()) {
-                let text = format!(
-                    "its address {address} is that of another server, or of another IP version; \
-                     name their common network with --subnet"
-                );
-                findings.error(host, text);
-            }
-        }
         parts.push(Part {
             is_new: true,
             is_manager: vacant > 0,
-            address: address.ok(),
+            address: None,
         });
         vacant = vacant.saturating_sub(1);
     }
@@ -159,22 +144,6 @@ fn vacancies(present: usize, new: usize, wanted: Option<usize>, findings: &mut F
     wanted.saturating_sub(present)
 }
 
-/// Returns the address of a server in `subnet`. The default is the one that ssh has reached, or else its only one.
-fn address(facts: &Facts, subnet: Option<IpNet>) -> Result<IpAddr, String> {
-    let is_wanted = |it: &IpAddr| subnet.is_none_or(|subnet| subnet.contains(it));
-    let found = Vec::from_iter(facts.addresses.iter().copied().filter(is_wanted));
-    match (facts.arrived_at.filter(|it| found.contains(it)), &found[..]) {
-        (Some(address), _) | (None, &[address]) => Ok(address),
-        _ => {
-            let all = Vec::from_iter(facts.addresses.iter().map(IpAddr::to_string));
-            let all = all.join(", ");
-            Err(format!(
-                "give a --subnet that contains exactly one of its addresses: {all}"
-            ))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,7 +157,7 @@ mod tests {
     fn roles(letters: &str, new: u8, managers: Option<usize>) -> (String, Findings) {
         let servers = Vec::from_iter((0..new).map(|it| Facts::bare(it + 10)));
         let (servers, mut findings) = (Vec::from_iter(&servers), Findings::default());
-        let parts = parts(&servers, &View::of(letters), managers, None, &mut findings);
+        let parts = parts(&servers, &View::of(letters), managers, &mut findings);
         let roles = parts.iter().map(|it| if it.is_manager { 'M' } else { 'W' });
         (roles.collect(), findings)
     }
@@ -225,7 +194,7 @@ mod tests {
     fn a_stopped_or_removed_member_is_reported() {
         let mut member = Facts::member(2, "ours", true);
         let mut findings = Findings::default();
-        parts(&[&member], &View::of("L"), None, None, &mut findings);
+        parts(&[&member], &View::of("L"), None, &mut findings);
         findings.assert_error("has removed");
         member.is_running = false;
         enter(&[member]).1.assert_error("systemctl start");
@@ -266,40 +235,5 @@ mod tests {
         assert!(roles("", 2, Some(2)).1.warnings[0].contains("odd"));
         roles("LMM", 1, Some(1)).1.assert_error("demote");
         roles("LWW", 1, Some(3)).1.assert_error("promote");
-    }
-
-    #[test]
-    fn the_address_is_that_of_ssh_unless_a_subnet_names_another() {
-        let mut facts = Facts::bare(1);
-        facts.addresses.push([10, 0, 0, 1].into());
-        let choose = |facts: &Facts, subnet: &str| address(facts, subnet.parse().ok());
-        assert_eq!(choose(&facts, ""), Ok([192, 0, 2, 1].into()));
-        assert_eq!(choose(&facts, "10.0.0.0/8"), Ok([10, 0, 0, 1].into()));
-        assert!(
-            choose(&facts, "172.16.0.0/12")
-                .unwrap_err()
-                .contains("192.0.2.1, 10.0.0.1")
-        );
-        // A tunnel arrives at the loopback address.
-        facts.arrived_at = Some([127, 0, 0, 1].into());
-        assert!(choose(&facts, "").is_err());
-        facts.addresses.remove(0);
-        assert_eq!(choose(&facts, ""), Ok([10, 0, 0, 1].into()));
-    }
-
-    #[test]
-    fn servers_need_different_addresses_of_one_version() {
-        for other in ["192.0.2.1", "2001:db8::2"] {
-            let (mut second, mut findings) = (Facts::bare(2), Findings::default());
-            second.addresses = vec![other.parse().unwrap()];
-            parts(
-                &[&Facts::bare(1), &second],
-                &View::default(),
-                None,
-                None,
-                &mut findings,
-            );
-            findings.assert_error("--subnet");
-        }
     }
 }

@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{encryption, plan::Part};
+use super::{
+    addresses::{Address, CLUSTER_PORT},
+    encryption,
+    plan::Part,
+};
 use crate::servers::{Findings, QUICK, Server, View, votes};
-
-/// The port of managers.
-pub(super) const CLUSTER_PORT: u16 = 4242;
 
 /// The port of overlay networks, unless the cluster has another one. Encrypted networks use the next port.
 const OVERLAY_PORT: u16 = 4789;
@@ -71,7 +72,7 @@ fn own(part: &Part, view: &View) -> Vec<Port> {
     let needed = all.into_iter().skip(usize::from(!part.is_manager));
     let ports = needed.filter_map(|(purpose, number)| {
         Some(Port {
-            address: part.address?.to_string(),
+            address: part.address?.advertised.to_string(),
             number,
             purpose,
         })
@@ -100,15 +101,23 @@ fn targets(from: usize, parts: &[Part], view: &View) -> Vec<Port> {
         .collect()
 }
 
-/// Records the ports that are in use, and those that a server does not reach. Fails if a connection breaks.
+/// The result of a check.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub findings: Findings,
+    /// Whether the port for encrypted networks is closed somewhere.
+    pub is_tunnel_closed: bool,
+}
+
+/// Finds the ports that are in use, and those that a server does not reach. Fails if a connection breaks.
 pub(super) async fn check(
     servers: &mut [Server],
     parts: &[Part],
     view: &View,
-    findings: &mut Findings,
-) -> Result<(), String> {
+) -> Result<Outcome, String> {
+    let mut findings = Findings::default();
     let listen = |index: usize| {
-        let address = parts[index].address.map(|it| match it {
+        let address = parts[index].address.map(|it| match it.local {
             IpAddr::V4(it) => it.to_string(),
             IpAddr::V6(it) => format!("[{it}]"),
         });
@@ -124,7 +133,7 @@ pub(super) async fn check(
             {
                 let reason = reason.rsplit(':').next().unwrap_or_default().trim();
                 port.report(
-                    findings,
+                    &mut findings,
                     &format!("it cannot be opened ({reason}); stop the process that uses it"),
                 );
                 taken.push(port);
@@ -154,11 +163,21 @@ pub(super) async fn check(
             });
             words.collect()
         };
-        let mut arrived = on_all(servers, "send", send).await?;
-        sleep(Duration::from_millis(100)).await;
-        arrived.extend(on_all(servers, "heard", |_| vec![prefix.clone()]).await?);
-        for message in arrived.iter().flat_map(|it| it.lines()) {
+        for message in on_all(servers, "send", send)
+            .await?
+            .iter()
+            .flat_map(|it| it.lines())
+        {
             missing.remove(message);
+        }
+        sleep(Duration::from_millis(100)).await;
+        let heard = on_all(servers, "heard", |_| vec![prefix.clone()]).await?;
+        for (part, heard) in parts.iter().zip(heard) {
+            // A private address of one provider can be that of another server at the sender's provider.
+            let ports = own(part, view);
+            missing.retain(|message, (_, port)| {
+                !(ports.contains(port) && heard.lines().any(|line| line == message))
+            });
         }
         if missing.is_empty() || (started.elapsed() >= ATTEMPTS.0 && attempt >= ATTEMPTS.1) {
             break;
@@ -173,14 +192,30 @@ pub(super) async fn check(
             .or_default()
             .push(&*servers[from].facts.host);
     }
+    let is_tunnel_closed = senders
+        .keys()
+        .chain(&taken)
+        .any(|port| port.purpose == Purpose::Encryption);
     for (port, hosts) in senders {
-        let hosts = hosts.join(", ");
+        let mut addresses = parts.iter().filter_map(|part| part.address);
+        let remedy = match addresses.find(|address| address.advertised.to_string() == port.address)
+        {
+            Some(Address { advertised, local }) if advertised != local => {
+                format!(
+                    "the server is behind NAT, so forward the port to {local}, and open it in the firewalls"
+                )
+            }
+            _ => "open it in the firewalls".to_owned(),
+        };
         port.report(
-            findings,
-            &format!("nothing arrives from {hosts}; open it in the firewalls"),
+            &mut findings,
+            &format!("nothing arrives from {}; {remedy}", hosts.join(", ")),
         );
     }
-    Ok(())
+    Ok(Outcome {
+        findings,
+        is_tunnel_closed,
+    })
 }
 
 /// Runs a step on all servers at once, and returns their outputs. `arguments` gets the index of a server.
@@ -206,12 +241,20 @@ async fn on_all(
 mod tests {
     use super::*;
 
+    fn private(last: u8) -> Address {
+        let local = [10, 0, 0, last].into();
+        Address {
+            advertised: local,
+            local,
+        }
+    }
+
     #[test]
     fn all_servers_reach_the_new_ones_and_these_reach_the_managers() {
         let part = |last: Option<u8>, is_manager| Part {
             is_new: last.is_some(),
             is_manager,
-            address: last.map(|it| [10, 0, 0, it].into()),
+            address: last.map(private),
         };
         let parts = [part(None, true), part(Some(2), true), part(Some(3), false)];
         let mut view = View::of("LmW");
@@ -232,7 +275,7 @@ mod tests {
         let part = Part {
             is_new: true,
             is_manager: false,
-            address: Some([10, 0, 0, 2].into()),
+            address: Some(private(2)),
         };
         for (setting, errors) in [("false", 0), ("true", 1)] {
             let (mut view, mut findings) = (View::of("L"), Findings::default());

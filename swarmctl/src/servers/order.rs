@@ -1,13 +1,17 @@
-//! Decides which node is upgraded next, whether the cluster can bear that, and whether the node is back.
+//! Decides which node is upgraded or rebooted next, whether the cluster can bear that, and whether the node is back.
 
 use std::time::Duration;
 
 use skep_model::{node::has_plugin, overlay::OVERLAY};
 
-use crate::servers::{Facts, Findings, View, votes};
+use super::{
+    checks::Findings,
+    facts::Facts,
+    view::{View, votes},
+};
 
-/// Checks that a server is a node of this cluster, and that its tasks survive a restart of its unit.
-pub(super) fn check_member(facts: &Facts, view: &View, findings: &mut Findings) {
+/// Checks that a server is a node of this cluster.
+pub(crate) fn check_member(facts: &Facts, view: &View, findings: &mut Findings) {
     let text = match &facts.member {
         None => {
             "it is not a member of a cluster; leave it out, or add it with `swarmctl cluster setup`"
@@ -18,6 +22,15 @@ pub(super) fn check_member(facts: &Facts, view: &View, findings: &mut Findings) 
         Some(it) if view.node(&it.node_id).is_none() => {
             "the cluster has removed its node; leave it out"
         }
+        _ => return,
+    };
+    findings.error(&facts.host, text);
+}
+
+/// Checks that the tasks of a member survive a restart of its unit.
+pub(crate) fn check_unit(facts: &Facts, findings: &mut Findings) {
+    let text = match facts.member {
+        None => return,
         _ if facts.program.is_empty() => "it has no unit swarmd.service; upgrade it by hand",
         _ if facts.stops_tasks => {
             "a restart of its unit would stop its tasks; set KillMode=process, and remove `--on-stop stop`"
@@ -27,11 +40,11 @@ pub(super) fn check_member(facts: &Facts, view: &View, findings: &mut Findings) 
     findings.error(&facts.host, text);
 }
 
-/// Returns the rank of a node. Nodes with a lower one are upgraded first.
+/// Returns the rank of a node. Nodes with a lower one come first.
 ///
 /// A node that is down comes first, because its restart risks nothing and can repair a failed upgrade. The leader comes
 /// last, because an older manager stops when it receives data that it does not know.
-pub(super) fn rank(view: &View, id: &str) -> u8 {
+pub(crate) fn rank(view: &View, id: &str) -> u8 {
     match view.member(id) {
         Some(member) if member.leader => 4,
         Some(member) if votes(member) => 3,
@@ -44,7 +57,7 @@ pub(super) fn rank(view: &View, id: &str) -> u8 {
 /// Checks that the cluster keeps its quorum while a node restarts. Managers in `repaired` count as reachable.
 ///
 /// One or two managers lose it at every restart. That is accepted, because there is no other way.
-pub(super) fn check_quorum(view: &View, id: &str, repaired: &[&str]) -> Result<(), String> {
+pub(crate) fn check_quorum(view: &View, id: &str, repaired: &[&str]) -> Result<(), String> {
     let voters = Vec::from_iter(view.members.iter().filter(|it| !it.learner));
     let absent = voters
         .iter()
@@ -61,7 +74,7 @@ pub(super) fn check_quorum(view: &View, id: &str, repaired: &[&str]) -> Result<(
 }
 
 /// Checks that the node is up with the new version, and that all nodes that were up before are up again.
-pub(super) fn check_back(before: &View, now: &View, id: &str, version: &str) -> Result<(), String> {
+pub(crate) fn check_back(before: &View, now: &View, id: &str, version: &str) -> Result<(), String> {
     now.check_up(id, before.member(id).is_some())?;
     if now.version(id) != version {
         let (name, old) = (now.name(id), now.version(id));
@@ -78,7 +91,7 @@ pub(super) fn check_back(before: &View, now: &View, id: &str, version: &str) -> 
 }
 
 /// Returns the time after which the leader has certainly noticed that a node sends no heartbeats.
-pub(super) fn silence(view: &View) -> Duration {
+pub(crate) fn silence(view: &View) -> Duration {
     let period = view.cluster.spec().dispatcher().heartbeat_period;
     let period = period.and_then(|it| Duration::try_from(it).ok());
     // The leader waits for three periods, which it varies a little.
@@ -89,7 +102,7 @@ pub(super) fn silence(view: &View) -> Duration {
 }
 
 /// Returns the names of the nodes of Skep that are not among `ids`.
-pub(super) fn left_out<'a>(view: &'a View, ids: &[&str]) -> Vec<&'a str> {
+pub(crate) fn left_out<'a>(view: &'a View, ids: &[&str]) -> Vec<&'a str> {
     let others = view.nodes.iter().filter(|it| !ids.contains(&&*it.id));
     let of_skep = others.filter(|it| !has_plugin(it, "Network", OVERLAY));
     of_skep.map(|it| view.name(&it.id)).collect()
@@ -158,6 +171,7 @@ mod tests {
         let check = |facts: Facts| {
             let mut findings = Findings::default();
             check_member(&facts, &View::of("LW"), &mut findings);
+            check_unit(&facts, &mut findings);
             findings
         };
         let ours = || Facts::member(2, "ours", false);

@@ -1,0 +1,141 @@
+//! Finds the network in which the servers reach each other, with real packets.
+
+use std::{net::IpAddr, process::Stdio};
+
+use tokio::{net::lookup_host, process::Command, time::timeout};
+
+use super::{
+    addresses::{self, Choices, Kind, Network},
+    plan::Part,
+    ports::{self, Outcome},
+};
+use crate::{
+    host::{Ssh, ssh_program},
+    servers::{Findings, QUICK, Server, View},
+};
+
+/// Returns the IPv4 address that ssh dials for a server, which may be an alias in the user's configuration.
+pub(super) async fn dialled(ssh: &Ssh) -> Option<IpAddr> {
+    let mut command = Command::new(ssh_program());
+    command
+        .arg("-G")
+        .args(ssh.arguments())
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let found = async {
+        let settings = String::from_utf8(command.output().await.ok()?.stdout).ok()?;
+        let host = settings
+            .lines()
+            .find_map(|line| line.strip_prefix("hostname "));
+        let mut addresses = lookup_host((host.unwrap_or(ssh.hostname()), 0))
+            .await
+            .ok()?;
+        addresses
+            .find(|address| address.is_ipv4())
+            .map(|address| address.ip())
+    };
+    timeout(QUICK, found).await.ok()?
+}
+
+/// The network that has passed the trial.
+pub(super) struct Chosen {
+    /// A sentence about it.
+    pub text: String,
+    /// Whether the port for encrypted networks is closed somewhere.
+    pub is_tunnel_closed: bool,
+}
+
+/// Tries the networks in turn, and gives the parts their addresses in the first that works.
+///
+/// If none works, `findings` gets the errors of the one that came closest. Fails if a connection breaks.
+pub(super) async fn choose(
+    servers: &mut [Server],
+    parts: &mut [Part],
+    view: &View,
+    choices: Choices<'_>,
+    findings: &mut Findings,
+) -> Result<Option<Chosen>, String> {
+    let facts = Vec::from_iter(servers.iter().map(|server| &server.facts));
+    let networks = addresses::networks(&facts, view, choices);
+    let new = facts.iter().filter(|facts| facts.member.is_none());
+    let known = Vec::from_iter(new.map(|facts| addresses::describe(facts))).join("; ");
+    let mut failed = Vec::<(Kind, Findings)>::new();
+    for network in networks {
+        for (part, address) in parts.iter_mut().zip(&network.addresses) {
+            part.address = *address;
+        }
+        let Outcome {
+            findings: found,
+            is_tunnel_closed,
+        } = ports::check(servers, parts, view).await?;
+        if found.errors.is_empty() {
+            findings.warnings.extend(found.warnings);
+            let text = sentence(servers, &network, choices, &failed);
+            return Ok(Some(Chosen {
+                text,
+                is_tunnel_closed,
+            }));
+        }
+        failed.push((network.kind, found));
+    }
+    let advice = "give each server an address that the others reach, such as that of a VPN: --address SERVER=IP, or --subnet";
+    let tried = Vec::from_iter(failed.iter().map(|(kind, _)| kind.to_string())).join(", ");
+    // Private addresses of different providers fail as a whole, and would hide the one port that is closed.
+    match failed
+        .into_iter()
+        .map(|(_, found)| found)
+        .min_by_key(|found| found.errors.len())
+    {
+        Some(closest) => {
+            findings.errors.extend(closest.errors);
+            findings.error(
+                "addresses",
+                format!(
+                    "setup has tried {tried}, and {known}; if no firewall is the cause, {advice}"
+                ),
+            );
+        }
+        None => findings.error(
+            "addresses",
+            format!(
+                "the servers have no distinct addresses in a common network: {known}; {advice}"
+            ),
+        ),
+    }
+    Ok(None)
+}
+
+fn sentence(
+    servers: &[Server],
+    network: &Network,
+    choices: Choices<'_>,
+    failed: &[(Kind, Findings)],
+) -> String {
+    let each = servers
+        .iter()
+        .zip(&network.addresses)
+        .filter_map(|(server, address)| {
+            let (host, address) = (&server.facts.host, (*address)?);
+            let nat = if address.is_translated() {
+                " (behind NAT)"
+            } else {
+                ""
+            };
+            Some(format!("{host} {}{nat}", address.advertised))
+        });
+    let kind = match choices.given {
+        [] => network.kind.to_string(),
+        _ => "these addresses".to_owned(),
+    };
+    let reason = failed.first().and_then(|(kind, found)| {
+        Some(format!(
+            "\nNot {kind}, because of {}",
+            found.errors.first()?
+        ))
+    });
+    format!(
+        "The nodes use {kind}: {}.{}",
+        Vec::from_iter(each).join(", "),
+        reason.unwrap_or_default()
+    )
+}
