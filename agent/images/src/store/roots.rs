@@ -161,10 +161,15 @@ impl Inner {
         let used = read_use(&directory).map(|used| used.image);
         let released = || {
             overlay::unmount_from(&directory.join("root"))?;
-            let pin = self.directory.pin().map_err(io::Error::other)?;
-            let old = pin.scratch("old");
-            fs::rename(&directory, &old)?;
-            delete(&old)
+            if let Ok(pin) = self.directory.pin() {
+                let old = pin.scratch("old");
+                if fs::rename(&directory, &old).is_ok() {
+                    return delete(&old);
+                }
+            }
+            // Those steps need an inode and a block, which a full disk lacks. Without its record, no container uses the rest.
+            delete(&directory.join("image.json"))?;
+            delete(&directory)
         };
         released()
             .map_err(|error| Error::io(format!("cannot delete {}", directory.display()), error))?;
