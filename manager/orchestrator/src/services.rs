@@ -21,6 +21,7 @@ mod replicated;
 mod restart;
 pub(crate) mod runs;
 mod slots;
+mod stranded;
 mod update;
 mod volumes;
 mod wait;
@@ -76,6 +77,8 @@ pub(super) struct Services {
     rebalancing: BTreeSet<ServiceId>,
     /// `None` before the first plan.
     backlog: Option<Backlog>,
+    /// See [`Context::disks_changed_at`]. `None` before the first plan.
+    disks_changed_at: Option<Time>,
 }
 
 /// How long a service stays at rest.
@@ -104,6 +107,10 @@ impl Reconciler for Services {
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
         self.count_starts(view);
+        let earlier = self
+            .disks_changed_at
+            .filter(|_| !evacuation::has_disk_change(view));
+        let disks_changed_at = earlier.unwrap_or(view.now);
         // Only the first backlog of a leader is planned in parts. A write that always fails causes a new backlog after each
         // plan, so the later parts would never get their turn.
         let mut is_spread = true;
@@ -113,6 +120,7 @@ impl Reconciler for Services {
             self.backlog = Some(Backlog::of(view.snapshot));
             BTreeSet::new()
         });
+        self.disks_changed_at = Some(disks_changed_at);
         let backlog = self.backlog.get_or_insert_default();
         let limit = if is_spread { backlog::PART } else { usize::MAX };
         scopes.extend(backlog.take(limit).map(|service| (service, None)));
@@ -137,6 +145,7 @@ impl Reconciler for Services {
                 settings: context::settings(service, cluster),
                 sides: &sides,
                 now: view.now,
+                disks_changed_at,
             });
             let plans = first
                 .as_ref()
@@ -294,7 +303,7 @@ impl Services {
                     plan_slot(context, slot, &mut allowance, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
                     let is_leaving = slot.live().any(|task| {
-                        restart::is_leaving(context, task) || evacuation::is_stranded(context, task)
+                        restart::is_leaving(context, task) || stranded::is_stranded(context, task)
                     });
                     (!is_outdated && !is_leaving).then(|| (scope.clone(), plan))
                 }

@@ -66,8 +66,23 @@ fn a_fault_on_all_nodes_stops_no_task_until_one_of_them_has_recovered() {
     world.pass(600 * SECOND);
     assert_eq!(running_ids(&world), before);
     report(&mut world, "n1", NODE_DISK, None);
-    world.pass(6 * SECOND);
+    world.pass(16 * SECOND);
     assert_eq!(by_node(&world), [("n1".to_owned(), 4)].into());
+}
+
+#[test]
+fn the_end_of_a_fault_on_all_nodes_stops_no_task() {
+    let mut world = world(2, 4);
+    let before = running_ids(&world);
+    stall(&mut world, "n0");
+    stall(&mut world, "n1");
+    world.pass(600 * SECOND);
+    for id in ["n1", "n0"] {
+        report(&mut world, id, NODE_DISK, None);
+        world.pass(10 * SECOND);
+    }
+    world.pass(600 * SECOND);
+    assert_eq!(running_ids(&world), before);
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub(super) struct Context<'a> {
     pub settings: Settings,
     pub sides: &'a Sides,
     pub now: Time,
+    /// The last time at which this leader has seen the fault of a disk begin or end on any node.
+    pub disks_changed_at: Time,
 }
 
 /// Whether services are rebalanced unless they say otherwise.
@@ -62,6 +64,7 @@ impl<'a> Context<'a> {
             settings: settings(service, facts::cluster(snapshot)),
             sides,
             now,
+            disks_changed_at: Time::default(),
         }
     }
 

@@ -4,44 +4,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skep_model::{
-    disk_fault,
-    service::{container, is_global},
-};
-use skep_proto::v1::{Node, TaskState, mount::Type};
+use skep_model::disk_fault::affects_all_tasks;
+use skep_proto::v1::{Node, TaskState};
 use skep_store::Task;
 
-use super::{context::Context, restart, slots::Slot};
+use super::{context::Context, restart, slots::Slot, stranded::is_stranded};
 use crate::{
     facts::{cluster, node_of, state},
     heartbeat,
-    reconciler::Plan,
+    reconciler::{Plan, Trigger, View},
     scheduler,
     time::Time,
-    volumes::is_tied,
 };
 
 /// The time between two searches for a healthy node.
 const RETRY: Duration = Duration::from_secs(5);
-
-/// Whether a task is on a node with a faulty disk, and could run elsewhere without any data.
-///
-/// Its node may be unable to report its end, so its successor does not wait for that.
-pub(super) fn is_stranded(context: &Context<'_>, task: &Task) -> bool {
-    node_of(context.snapshot, task).is_some_and(disk_fault::affects_all_tasks)
-        && !is_global(context.service.spec())
-        && context.job_iteration().is_none()
-        && !is_tied(task)
-        && !writes_to_mount(task)
-}
-
-/// Storage that all nodes share ties no task, but two tasks could write to it at once.
-fn writes_to_mount(task: &Task) -> bool {
-    let mut mounts = container(task.spec())
-        .into_iter()
-        .flat_map(|spec| &spec.mounts);
-    mounts.any(|mount| !mount.readonly && mount.r#type() != Type::Tmpfs)
-}
 
 /// Returns the slots whose task must move now. Requests another run for those that cannot move yet.
 pub(super) fn due<'a, 'b>(
@@ -69,10 +46,27 @@ pub(super) fn due<'a, 'b>(
     due
 }
 
-/// The grace period lets a short fault pass, and lets all nodes report a common one.
+/// Whether the fault of a disk has just begun or ended on any node.
+pub(super) fn has_disk_change(view: &View<'_>) -> bool {
+    let Trigger::Changes(changes) = view.trigger else {
+        return false;
+    };
+    changes.iter().any(|change| {
+        let old = change.old().and_then(|old| old.get::<Node>());
+        old.is_some_and(|node| affects_all_tasks(node))
+            != change
+                .current::<Node>()
+                .is_some_and(|node| affects_all_tasks(node))
+    })
+}
+
+/// The grace period lets a short fault pass, and lets all nodes report the beginning or the end of a common one.
+///
+/// The time in the node's object is not enough: if the managers' disks have stalled too, it is older than its commit.
 fn grace_end(context: &Context<'_>, task: &Task) -> Time {
     let reported = node_of(context.snapshot, task).and_then(|node| node.meta().updated_at);
-    reported.map(Time::from).unwrap_or_default() + heartbeat::grace(cluster(context.snapshot))
+    let reported = reported.map(Time::from).unwrap_or_default();
+    reported.max(context.disks_changed_at) + heartbeat::grace(cluster(context.snapshot))
 }
 
 fn has_healthy_node(context: &Context<'_>, slot: &Slot<'_>, task: &Task) -> bool {

@@ -77,6 +77,7 @@ mod tests {
             settings: Settings::default(),
             sides: &Default::default(),
             now,
+            disks_changed_at: now,
         };
         new_task(&context, slot, TaskState::Ready)
     }

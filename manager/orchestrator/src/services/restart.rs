@@ -12,10 +12,10 @@ use skep_store::Task;
 
 use super::{
     context::Context,
-    evacuation::is_stranded,
     joining::{joins_network, serving_until_allocated},
     new_task::new_task_like,
     slots::{Slot, tasks_in},
+    stranded::is_stranded,
     wait::Wait,
 };
 use crate::{
