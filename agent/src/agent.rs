@@ -25,7 +25,7 @@ use crate::{
     checkpoint::Received,
     dependencies::Dependencies,
     description, disk,
-    disk_health::DiskHealth,
+    disk_health::{self, trouble::DiskTrouble},
     error::Error,
     executor::{Executor, local::procfs},
     isolation::Isolation,
@@ -160,9 +160,9 @@ impl Agent {
         let volumes = config.executor.volumes(&config.state_dir);
         let volumes = volumes.map(|driver| Storage::new(driver, &config.state_dir));
         let (latest, session) = watch::channel(None);
-        let (disk_health, reserves) = (DiskHealth::default(), Reserves::new(session.clone()));
+        let (disk_trouble, reserves) = (DiskTrouble::default(), Reserves::new(session.clone()));
         let shared = RunnerContext {
-            disk_health: disk_health.clone(),
+            disk_trouble: disk_trouble.clone(),
             reserves: reserves.clone(),
             volumes: volumes.clone(),
             executor: Arc::clone(&config.executor),
@@ -196,7 +196,8 @@ impl Agent {
                 containers_dir.clone(),
                 executor.volumes_dir(state_dir),
             ];
-            let probes = disk_health.run(
+            let probes = disk_health::run(
+                disk_trouble,
                 own.into_iter().flatten().collect(),
                 handle.clone(),
                 labels.clone(),

@@ -1,17 +1,16 @@
 //! Proves that the disks with the node's state and data can complete a write, and reports those that cannot.
 
 mod disk;
+pub(crate) mod trouble;
 mod verdict;
 
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::Arc,
     thread::{self, JoinHandle},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
-use parking_lot::Mutex;
 use skep_model::{
     disk_fault::{Cause, Content, DiskFault},
     labels::Labels,
@@ -26,19 +25,13 @@ use tokio::{
 
 use self::{
     disk::Disk,
+    trouble::DiskTrouble,
     verdict::{Observation, TICK, Verdict},
 };
 use crate::{description::replace_labels, worker};
 
 /// The time between two searches for the disks of the tasks.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The health of a node's disks. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DiskHealth {
-    /// The last time at which a disk with [`Content::Node`] completed no write.
-    last_trouble: Arc<Mutex<Option<SystemTime>>>,
-}
 
 /// A disk and its probe.
 struct Watched {
@@ -48,47 +41,44 @@ struct Watched {
     probe: Option<JoinHandle<Option<Cause>>>,
 }
 
-impl DiskHealth {
-    /// Whether the disk has had a fault since this time. A health check that has failed meanwhile says nothing about its task.
-    pub(crate) fn had_trouble_since(&self, time: SystemTime) -> bool {
-        self.last_trouble.lock().is_some_and(|last| last >= time)
-    }
+/// Runs for ever, and keeps the faults in `labels`. `own` has the directories of the node's state, containers and volumes.
+pub(crate) async fn run(
+    trouble: DiskTrouble,
+    own: Vec<PathBuf>,
+    worker: worker::Handle,
+    labels: watch::Sender<Labels>,
+) {
+    let (found, disks) = watch::channel(Vec::new());
+    tokio::join!(search(own, worker, found), probe(&trouble, disks, labels));
+}
 
-    /// Runs for ever, and keeps the faults in `labels`. `own` has the directories of the node's state, containers and volumes.
-    pub(crate) async fn run(
-        self,
-        own: Vec<PathBuf>,
-        worker: worker::Handle,
-        labels: watch::Sender<Labels>,
-    ) {
-        let (found, disks) = watch::channel(Vec::new());
-        tokio::join!(search(own, worker, found), self.probe(disks, labels));
-    }
-
-    async fn probe(&self, mut disks: watch::Receiver<Vec<Disk>>, labels: watch::Sender<Labels>) {
-        let mut all = BTreeMap::<String, Watched>::new();
-        loop {
-            sleep(TICK).await;
-            if disks.has_changed().unwrap_or_default() {
-                all = follow(all, &disks.borrow_and_update());
-            }
-            all.values_mut().for_each(Watched::tick);
-            let mut own = all
-                .values()
-                .filter(|watched| watched.disk.content == Content::Node);
-            if own.any(|watched| watched.verdict.is_suspect()) {
-                *self.last_trouble.lock() = Some(SystemTime::now());
-            }
-            let faults = all.values().filter_map(Watched::fault);
-            let faults = Labels::from_iter(faults.map(|fault| fault.to_label()));
-            if replace_labels(&labels, &Content::ALL.map(Content::label), &faults) {
-                match faults.is_empty() {
-                    true => tracing::info!("all disks complete writes again"),
-                    false => tracing::error!(
-                        ?faults,
-                        "a disk cannot complete a write; this node gets no new tasks"
-                    ),
-                }
+async fn probe(
+    trouble: &DiskTrouble,
+    mut disks: watch::Receiver<Vec<Disk>>,
+    labels: watch::Sender<Labels>,
+) {
+    let mut all = BTreeMap::<String, Watched>::new();
+    loop {
+        sleep(TICK).await;
+        if disks.has_changed().unwrap_or_default() {
+            all = follow(all, &disks.borrow_and_update());
+        }
+        all.values_mut().for_each(Watched::tick);
+        let mut own = all
+            .values()
+            .filter(|watched| watched.disk.content == Content::Node);
+        if own.any(|watched| watched.verdict.is_suspect()) {
+            trouble.note();
+        }
+        let faults = all.values().filter_map(Watched::fault);
+        let faults = Labels::from_iter(faults.map(|fault| fault.to_label()));
+        if replace_labels(&labels, &Content::ALL.map(Content::label), &faults) {
+            match faults.is_empty() {
+                true => tracing::info!("all disks complete writes again"),
+                false => tracing::error!(
+                    ?faults,
+                    "a disk cannot complete a write; this node gets no new tasks"
+                ),
             }
         }
     }

@@ -111,12 +111,6 @@ pub(crate) fn of_container(task: &Task, process: &MainProcess) -> Option<(UsageC
     Some((counters, task::threads(process).unwrap_or(0)))
 }
 
-/// Returns the number after `name` on the first line that begins with it.
-pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
-    let mut lines = text.lines().filter_map(|it| it.split_once(' '));
-    lines.find(|it| it.0 == name)?.1.trim().parse().ok()
-}
-
 /// Converts clock ticks to nanoseconds.
 pub(crate) fn nanos(ticks: u64) -> u64 {
     ticks.saturating_mul(1_000_000_000 / rustix::param::clock_ticks_per_second())

@@ -8,7 +8,7 @@ use std::{
 use skep_host::cgroup::{ROOT, directory, kill_all};
 
 use super::policy::Amount;
-use crate::{description::memory_bytes, usage::field};
+use crate::{description::memory_bytes, executor::local::procfs::field};
 
 /// The names of the group that all containers share: without systemd, and as a slice.
 const SHARED: [&str; 2] = ["skep", "skep.slice"];

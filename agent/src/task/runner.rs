@@ -30,7 +30,7 @@ use crate::{
     access::processes,
     checkpoint::{Checkpoints, Received},
     dependencies::Dependencies,
-    disk_health::DiskHealth,
+    disk_health::trouble::DiskTrouble,
     executor::{
         Adopted, Controller, Entrance, Executor, Failure, Rest, TaskContext, Withdrawal,
         container::confine, oci::volumes_dir,
@@ -60,7 +60,7 @@ pub(crate) struct RunnerContext {
     pub(crate) dependencies: Dependencies,
     pub(crate) node: Arc<skep_model::template::Node>,
     pub(crate) volumes: Option<Storage>,
-    pub(crate) disk_health: DiskHealth,
+    pub(crate) disk_trouble: DiskTrouble,
     pub(crate) reserves: Reserves,
 }
 
@@ -459,8 +459,8 @@ impl Runner {
     /// A restart cannot help a task whose node has a faulty disk, so its failed health checks do not count either.
     fn rest(&self) -> Rest {
         let frozen = self.volumes.as_ref().map(Use::rest).unwrap_or_default();
-        let disks = self.shared.disk_health.clone();
-        Rest::new(move |time| frozen.since(time) || disks.had_trouble_since(time))
+        let disks = self.shared.disk_trouble.clone();
+        Rest::new(move |time| frozen.since(time) || disks.has_occurred_since(time))
     }
 
     fn owner_service(&self) -> Option<String> {

@@ -6,13 +6,15 @@ use procfs_core::process::Stat;
 use skep_proto::skep::{Traffic, UsageCounters};
 
 use super::{
-    field,
     machine::{network, total},
     nanos,
 };
 use crate::executor::{
     entrance::MainProcess,
-    local::{cgroup::directory, procfs},
+    local::{
+        cgroup::directory,
+        procfs::{self, field},
+    },
 };
 
 const CGROUPS: &str = "/sys/fs/cgroup";

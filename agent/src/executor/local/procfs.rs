@@ -49,6 +49,12 @@ fn of(pid: Pid) -> PathBuf {
     Path::new("/proc").join(pid.as_raw_nonzero().to_string())
 }
 
+/// Returns the number after `name` on the first line that begins with it.
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines().filter_map(|it| it.split_once(' '));
+    lines.find(|it| it.0 == name)?.1.trim().parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
