@@ -95,7 +95,7 @@ step_facts() {
     echo "routes=$(ip -4 -oneline route 2>/dev/null | grep -oE '^[0-9./]+' | sed -E '/\//!s|$|/32|' | head -n 1000 | tr '\n' ' ')"
     echo "listen=$(setting SWARM_LISTEN_REMOTE_API '')"
     echo "advertise=$(setting SWARM_ADVERTISE_ADDR '')"
-    echo "addresses=$({ set -o pipefail && of_host address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
+    echo "addresses=$({ set -o pipefail; of_host address show scope global | sed -E 's/.* inet6? ([^ /]+).*/\1/' || hostname -I; } 2>/dev/null | tr '\n' ' ')"
     [ ! -d /run/systemd/system ] || echo systemd=1
     ! has apt-get || echo apt=1
     ! has dnf || echo dnf=1
