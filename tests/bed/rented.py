@@ -1,13 +1,11 @@
 """The cluster that users run: servers with systemd and disks of their own, which `swarmctl cluster setup` has joined."""
 
-import fcntl
 import json
-import os
 import re
-import struct
 from typing import Any, Literal, NamedTuple
 
 from bare import Bare, User
+from disks import break_disk
 from host import execute
 from servers import REGISTRY, Bed
 from waiting import wait
@@ -15,9 +13,6 @@ from waiting import wait
 Role = Literal["leader", "follower", "worker", "all"]
 
 DISK_BYTES = 3 << 30
-# This request stops an ext4 file system, and with this flag it writes neither its journal nor any data before.
-EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
-LOOP_MAJOR = 7
 # This stands in for the answer of systemd during a shutdown.
 STOPPING = """#!/bin/sh
 [ "$1" != is-system-running ] || { echo stopping; exit 1; }
@@ -40,12 +35,7 @@ class Rented(Bare):
 
     def cut_power(self) -> None:
         self.run("ip link delete eth0")
-        disk = os.open(self.path("/var/lib"), os.O_RDONLY)
-        try:
-            assert os.major(os.fstat(disk).st_dev) == LOOP_MAJOR, "this is not the disk of the server"
-            fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
-        finally:
-            os.close(disk)
+        break_disk(self)
         self.halt()
 
     def shut_down(self) -> None:

@@ -20,6 +20,8 @@ SWITCH6 = "2001:db8::254"
 REGISTRY = f"{SWITCH}:5000"
 # The only name that the upstream DNS server knows. It has the addresses of the switch.
 OUTSIDE = "outside.example"
+# The memory and the processes of a server with 1 GB.
+SMALL = {"BED_MEMORY": str(1 << 30), "BED_PROCESSES": "3000"}
 
 
 class Server(Host):
@@ -28,7 +30,7 @@ class Server(Host):
         self.address, self.address6 = f"198.51.100.{number}", f"2001:db8::{number}"
         self.directory = bed.directory / name
         self.directory.mkdir()
-        self.environment = {"PATH": bed.search_path, "HOME": "/run"}
+        self.environment = {"PATH": bed.search_path, "HOME": "/run"} | bed.size
         self._power: subprocess.Popen[bytes] | None = None
         bed.servers.append(self)
 
@@ -119,10 +121,10 @@ class Server(Host):
         self.run(f"kill -{signal} {pid}")
         wait(f"the end of {daemon}", lambda: not self.path(f"/proc/{pid}").exists())
 
-    def use_buildah(self) -> None:
+    def use_buildah(self, registry: str = REGISTRY) -> None:
         """Makes buildah the builder of swarmctl, and lets it pull from the registry of the bed."""
         self.environment |= {"SKEP_BUILDER": "buildah", "BUILDAH_ISOLATION": "chroot"}
-        self.path("/etc/containers/registries.conf").write_text(f'[[registry]]\nlocation="{REGISTRY}"\ninsecure=true\n')
+        self.path("/etc/containers/registries.conf").write_text(f'[[registry]]\nlocation="{registry}"\ninsecure=true\n')
 
     def start_probe(self, port: int = PROBE) -> None:
         """Runs probe.py as a program of the server. It answers as the task `host`."""
@@ -141,6 +143,8 @@ class Bed:
         self.search_path = ":".join(filter(None, [str(programs.resolve()), os.getenv("SKEP_ENGINES"), SYSTEM_PATH]))
         # The MTU of servers that boot from now on.
         self.mtu = 1500
+        # The limits of servers that are created from now on, such as `SMALL`.
+        self.size: dict[str, str] = {}
         self.servers: list[Server] = []
 
     def __enter__(self) -> Self:

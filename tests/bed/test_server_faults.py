@@ -8,10 +8,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple, get_args
 
+import hogs
 import pytest
-from cluster import PROBE_IMAGE, request
+from cluster import PROBE_IMAGE
+from disks import break_disk, make_read_only, stalled
+from orders import Orders
 from rented import Rented, RentedCluster, Role
-from servers import REGISTRY, Bed
+from servers import REGISTRY, SMALL, Bed
 from stacks import Shop
 from waiting import DEADLINE, Load, wait
 
@@ -95,6 +98,50 @@ def full_disk(servers: Servers) -> Iterator[None]:
         each(servers, "rm -f /var/lib/filler")
 
 
+def stalled_disk(servers: Servers) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for server in servers:
+            stack.enter_context(stalled(server))
+        yield
+        # With the length of the fault, this is longer than any grace period or lease.
+        time.sleep(SECONDS)
+
+
+def broken_disk(damage: Callable[[Rented], None]) -> Callable[[Servers], Iterator[None]]:
+    def fault(servers: Servers) -> Iterator[None]:
+        for server in servers:
+            damage(server)
+        yield
+        with contextlib.contextmanager(power_cut)(servers):
+            pass
+
+    return fault
+
+
+def late_disk(servers: Servers) -> Iterator[None]:
+    """The servers boot with an empty directory in place of their state."""
+    for server in servers:
+        server.run("systemctl stop swarmd; mv /var/lib/swarmd /var/lib/late; sync --file-system /var/lib")
+        server.cut_power()
+    for server in servers:
+        server.boot()
+    yield
+    each(servers, "mv --no-target-directory /var/lib/late /var/lib/swarmd")
+
+
+def hog(command: str) -> Callable[[Servers], Iterator[None]]:
+    def fault(servers: Servers) -> Iterator[None]:
+        user = servers[0].bed.client
+        only = f"--constraint node.hostname=={servers[0].name}" if len(servers) == 1 else ""
+        user.run(f"swarmctl service create -d --name hog --mode global {only} --image {PROBE_IMAGE} -- {command}")
+        try:
+            yield
+        finally:
+            user.run("swarmctl service rm hog")
+
+    return fault
+
+
 def reboot(servers: Servers) -> Iterator[None]:
     for server in servers:
         server.shut_down()
@@ -144,6 +191,8 @@ class Fault(NamedTuple):
     silences: bool = True
     # Whether tasks may end if all servers have the fault.
     ends_tasks: bool = True
+    # Whether tasks may end on a single server that has the fault.
+    ends_own_tasks: bool = True
     # The doctor must name one of these kinds, if the server is not the only one.
     findings: tuple[str, ...] = ("node-down",)
 
@@ -154,6 +203,17 @@ FAULTS = {
     "one-way-loss": Fault(one_way_loss, ends_tasks=False),
     "frozen-daemon": Fault(frozen_daemon, ends_tasks=False),
     "full-disk": Fault(full_disk, silences=False, findings=("disk",)),
+    "stalled-disk": Fault(stalled_disk, silences=False, ends_tasks=False, findings=("disk-fault",)),
+    # A manager stops when it cannot write its log, possibly before it has reported the cause.
+    "failing-disk": Fault(broken_disk(break_disk), silences=False, findings=("disk-fault", "node-down")),
+    "read-only-disk": Fault(broken_disk(make_read_only), silences=False, findings=("disk-fault", "node-down")),
+    "late-disk": Fault(late_disk),
+    **{
+        f"no-{name}": Fault(
+            hog(command), silences=False, ends_tasks=False, ends_own_tasks=False, findings=("shortage",)
+        )
+        for name, command in [("memory", hogs.LEAK), ("processes", hogs.FORKS), ("inodes", hogs.FILES)]
+    },
     "reboot": Fault(reboot),
     "late-network": Fault(late_network),
     "clock-behind": Fault(wrong_clock("-1y"), silences=False, ends_tasks=False, findings=("clock", "node-down")),
@@ -168,6 +228,11 @@ def findings(manager: Rented) -> dict[str, str]:
     return {finding["id"]: finding["problem"] for finding in map(json.loads, lines)}
 
 
+def subjects(manager: Rented) -> set[str]:
+    """Returns the kind and the first object of each finding."""
+    return {"/".join(name.split("/")[:2]) for name in findings(manager)}
+
+
 def has_recovered(manager: Rented) -> bool:
     """The faults follow each other within minutes, so the doctor may warn of a replica that three of them have ended."""
     problems = findings(manager).values()
@@ -175,38 +240,10 @@ def has_recovered(manager: Rented) -> bool:
     return True
 
 
-class Orders:
-    """Sends numbered orders through all servers, and remembers those that the shop has acknowledged."""
-
-    def __init__(self, cluster: RentedCluster) -> None:
-        self.client, self.numbers = cluster.bed.client, itertools.count()
-        self.acknowledged: set[str] = set()
-
-    def send(self, server: Rented) -> bool:
-        item = f"order {next(self.numbers)}"
-        request(self.client.connect(server.address, 8080, timeout=3), "/orders", item)
-        self.acknowledged.add(item)
-        return True
-
-    def sender(self, server: Rented) -> Callable[[], None]:
-        def send() -> None:
-            with contextlib.suppress(OSError, AssertionError, ValueError):
-                self.send(server)
-
-        return send
-
-    def wait_open(self, servers: Servers) -> None:
-        """Waits until ten orders in a row succeed through each server."""
-        wait("the shop", lambda: all(self.send(server) for server in servers * 10), 2 * DEADLINE, pause=1)
-
-    def lost(self, server: Rented) -> set[str]:
-        stored = request(self.client.connect(server.address, 8080), "/orders")
-        return self.acknowledged - {order["item"] for order in stored}
-
-
 @pytest.fixture(scope="module")
 def rented(programs: Path) -> Iterator[RentedCluster]:
     with Bed(programs) as bed:
+        bed.size = SMALL
         cluster = RentedCluster(bed)
         cluster.user.machine.use_buildah()
         cluster.user.machine.run(f"cd {Shop.file.parent}; REGISTRY={REGISTRY}/ swarmctl deploy")
@@ -230,7 +267,8 @@ def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: 
     healthy = [server for server in rented.servers if server not in victims]
     orders.wait_open(rented.servers)
     before = rented.processes(TASKS)
-    must_stay = {process for process in before if process.server in healthy or not (healthy or fault.ends_tasks)}
+    may_end = fault.ends_own_tasks if healthy else fault.ends_tasks
+    must_stay = {process for process in before if process.server in healthy or not may_end}
 
     with Load(*map(orders.sender, rented.servers), pause=0.5) as load:
         load.advance(2)
@@ -240,7 +278,7 @@ def test_a_fault_stays_where_it_is(rented: RentedCluster, orders: Orders, name: 
                 wait("the verdict", lambda: rented.state(victims[0], healthy[0]) == "down", pause=1)
             if healthy:
                 expected = {f"{kind}/{victims[0].name}" for kind in fault.findings}
-                wait("the finding", lambda: expected & findings(healthy[0]).keys(), pause=1)
+                wait("the finding", lambda: expected & subjects(healthy[0]), pause=1)
         rented.wait_whole()
         orders.wait_open(rented.servers)
         wait("the end of all findings", lambda: has_recovered(rented.managers[0]), pause=1)
