@@ -1,0 +1,159 @@
+"""The README's commands on the networks of providers, and a setup that repairs or refuses."""
+
+import json
+
+import pytest
+from bare import Bare, User
+from cluster import PROBE_IMAGE, lines_with, request
+from host import Host
+from providers import NAMED_REGISTRY, add_private_network, put_behind_nat, remove_ipv4, rename
+from servers import OUTSIDE, REGISTRY, SWITCH6, Bed
+from stacks import Shop
+from waiting import wait
+
+SETUP = f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY}"
+
+
+@pytest.fixture
+def user(bed: Bed) -> User:
+    return User(bed)
+
+
+def open_shop(user: User, addresses: list[str], registry: str = REGISTRY) -> None:
+    """Deploys the example from its source code, and orders through each address."""
+    user.machine.use_buildah(registry)
+    user.machine.run(f"cd {Shop.file.parent}; REGISTRY={registry}/ swarmctl deploy")
+    for number, address in enumerate(addresses * 3):
+        request(user.machine.connect(address, 8080), "/orders", f"honey {number}")
+        assert f"honey {number}" in str(request(user.machine.connect(addresses[0], 8080), "/orders"))
+
+
+def containers(user: User, servers: list[Bare], service: str) -> list[Host]:
+    """Returns the running containers of a service."""
+    names = {node["id"]: node["description"]["hostname"] for node in user.rows("node ls")}
+    found = []
+    for task in user.rows(f"service ps --filter desired-state=running {service}"):
+        [server] = [server for server in servers if server.name == names[task["nodeId"]]]
+        found.append(Host(server.path(f"/proc/{task['status']['container']['pid']}")))
+    assert found
+    return found
+
+
+def findings(user: User) -> list[dict[str, str]]:
+    return [json.loads(line) for line in user.machine.run("swarmctl doctor --format json || true").splitlines()]
+
+
+def test_a_private_network_is_preferred_to_public_addresses(user: User) -> None:
+    servers = user.servers(2)
+    add_private_network(servers)
+    report = user.swarmctl(f"{SETUP} node1 node2 2>&1")
+    assert "the private network: node1 10.0.0.101, node2 10.0.0.102" in report
+    for server in servers:
+        server.block("iifname eth0 meta l4proto udp th dport 4789")
+    open_shop(user, [server.address for server in servers])
+
+
+def test_servers_behind_nat_at_two_providers_find_each_other(user: User) -> None:
+    servers = user.servers(2)
+    routers = [put_behind_nat([server], "10.0.0") for server in servers]
+    routers[1].run("nft 'table ip closed { chain f { type filter hook forward priority 0; udp dport 4789 drop; }; }'")
+    errors = user.refused(f"{SETUP} node1 node2")
+    assert lines_with(errors, f"4789/udp of {servers[1].address}", "behind NAT", "forward the port to 10.0.0.102")
+    assert [server.traces() for server in servers] == ["", ""]
+    routers[1].run("nft delete table ip closed")
+
+    assert f"node2 {servers[1].address} (behind NAT)" in user.swarmctl(f"{SETUP} --managers 2 node1 node2 2>&1")
+    open_shop(user, [server.address for server in servers])
+    assert not {finding["check"] for finding in findings(user)} & {"network", "nodes", "ports"}
+
+
+def test_tasks_reach_a_managed_database_through_the_default_route(user: User) -> None:
+    servers = user.servers(2)
+    router = put_behind_nat(servers, "10.0.2")
+    router.run("ip address add 10.0.1.50/32 dev lo; ip address add 10.0.0.50/32 dev lo")
+    router.start_probe()
+    assert "the private network: node1 10.0.2.101, node2 10.0.2.102" in user.swarmctl(f"{SETUP} node1 node2 2>&1")
+    open_shop(user, [server.address for server in servers])
+    for container in containers(user, servers, "shop_app") + containers(user, servers, "shop_web"):
+        assert {container.ask(address).task for address in ("10.0.1.50", "10.0.0.50")} == {"host"}
+
+
+def test_servers_with_only_ipv6_serve_visitors_and_their_tasks_reach_the_outside(user: User) -> None:
+    servers = user.servers(2)
+    remove_ipv4(user, servers)
+    report = user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={NAMED_REGISTRY} node1 node2 2>&1")
+    assert f"the IPv6 addresses: node1 {servers[0].address6}" in report
+    open_shop(user, [server.address6 for server in servers], NAMED_REGISTRY)
+    for container in containers(user, servers, "shop_app"):
+        assert container.dig(f"AAAA {OUTSIDE}") == {SWITCH6}
+        assert container.ask(SWITCH6).client in {server.address6 for server in servers}
+    [database] = containers(user, servers, "shop_db")
+    assert not database.reaches(SWITCH6), "its only network is internal"
+
+
+def test_a_repeated_setup_repairs_a_manager_with_a_new_address(user: User) -> None:
+    servers = first, second = user.servers(2)
+    user.swarmctl(f"{SETUP} node1 node2")
+    options = "--mode global --init --publish 8000:7000 --env 'TASK={{.Task.ID}}'"
+    user.swarmctl(f"service create --name web {options} {PROBE_IMAGE}")
+    first.cut_power()
+    first.address = "198.51.100.77"
+    first.boot()
+    rename(user, first, first.address)
+    wait("sshd", lambda: user.machine.reaches(first.address, 22))
+
+    assert [row["result"] for row in user.rows("cluster setup node1 node2")] == ["new address", "unchanged"]
+    user.swarmctl("service update --force web")
+    for server in first, second:
+        wait("the mesh", lambda: len({user.machine.ask(server.address, 8000).task for _ in range(40)}) == 2)  # noqa: B023
+    assert len(containers(user, servers, "web")) == 2
+
+
+def test_a_user_at_a_terminal_is_asked_before_public_traffic_stays_plain(user: User) -> None:
+    servers = user.servers(2)
+    for server in servers:
+        server.run(f"ip address add 192.88.99.{server.number}/24 dev eth0")
+        server.block("udp dport 4790")
+    setup = f"swarmctl {SETUP} --address node1=192.88.99.1 --address node2=192.88.99.2 node1 node2"
+    report = user.machine.run(f"echo n | script --quiet --command '{setup}' /dev/null", check=False)
+    assert "would cross the internet as plain text" in report
+    assert "no server was changed" in report
+    assert [server.traces() for server in servers] == ["", ""]
+
+
+def test_a_new_cluster_has_reserves_and_blocks_link_local_addresses_for_deployers(user: User) -> None:
+    """This reads the rules in the containers, and sends no packet to such an address."""
+    servers = user.servers(1)
+    user.swarmctl(f"{SETUP} node1")
+    user.swarmctl("user open")
+    user.swarmctl("user add ci --role deployer --stack theirs --pipeline")
+    file = {"services": {"web": {"image": PROBE_IMAGE, "init": True}}}
+    user.machine.path("/run/compose.yaml").write_text(json.dumps(file))
+
+    def deployed(stack: str) -> Host:
+        user.swarmctl(f"deploy -c /run/compose.yaml --name {stack}")
+        return containers(user, servers, f"{stack}_web")[0]
+
+    theirs = deployed("theirs")
+    assert "169.254.0.0/16 drop" in theirs.tool("nft list table inet skep-link-local")
+    assert theirs.dig(OUTSIDE)
+    assert "skep-link-local" not in deployed("ours").tool("nft list tables")
+    user.swarmctl("cluster update --allow-link-local theirs")
+    user.swarmctl("service update --force theirs_web")
+    assert "skep-link-local" not in containers(user, servers, "theirs_web")[0].tool("nft list tables")
+    assert '"skep.reserve": "true"' in user.swarmctl("--format json cluster inspect")
+
+
+def test_a_server_with_dnf_gets_its_packages_from_that(user: User) -> None:
+    [server] = user.servers(1)
+    # This dnf has only runc, as that of Amazon Linux. It fails for other packages, as the real one does.
+    dnf = '#!/bin/bash\necho "${!#}" >>/run/asked\n[ "${!#}" = runc ] && mv /opt/runc /usr/bin/runc\n'
+    server.path("/usr/local/bin/dnf").write_text(dnf)
+    server.run(
+        "chmod +x /usr/local/bin/dnf; cp $(command -v runc) /opt/runc;"
+        "rm -f /usr/bin/apt-get /usr/*bin/runc /usr/bin/crun /usr/bin/tini* /usr/bin/catatonit /usr/bin/docker-init"
+    )
+    user.swarmctl(f"{SETUP} node1")
+    assert server.run("cat /run/asked").split() == ["crun", "runc", "catatonit", "tini"]
+    user.swarmctl(f"service create --name web --publish 8000:7000 {PROBE_IMAGE}")
+    wait("the task", lambda: user.machine.ask(server.address, 8000))
