@@ -77,7 +77,9 @@ def test_orders_resume_within_a_minute(rented: RentedCluster, role: Role, fault:
     healthy = [server for server in rented.servers if server is not victim]
     orders.wait_open(rented.servers)
     rented.user.swarmctl("volume snapshot shop_orders")
-    with stalled(victim) if fault == "stalled" else contextlib.nullcontext(break_disk(victim)):
+    with stalled(victim) if fault == "stalled" else contextlib.nullcontext():
+        if fault == "failing":
+            break_disk(victim)
         began = time.monotonic()
         orders.wait_open(healthy)
         seconds = time.monotonic() - began
