@@ -11,8 +11,12 @@ use skep_proto::v1::{
     update_task_status_request::TaskStatusUpdate,
 };
 use skep_security::{Caller, Identity, Role};
-use skep_store::{Error, Object, Route, Store, Task, Tx, testing::leading};
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use skep_store::{Entry, Error, Object, Proposal, Propose, Route, Store, Task, Tx};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinHandle,
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};
 
@@ -24,6 +28,29 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type SessionStream = BoxStream<'static, Result<SessionMessage, Status>>;
 pub(super) type AssignmentsStream = BoxStream<'static, Result<AssignmentsMessage, Status>>;
+
+/// Returns a store that commits in a task. With a thread, a paused clock would jump during a commit, as during a stall.
+fn leading() -> Store {
+    struct Immediate(mpsc::UnboundedSender<Proposal>);
+    impl Propose for Immediate {
+        fn propose(&self, proposal: Proposal) -> Result<(), Error> {
+            self.0.send(proposal).map_err(|_| Error::LostLeadership)
+        }
+    }
+    let (store, (proposals, mut queue)) =
+        (Store::new(|| time::now().into()), mpsc::unbounded_channel());
+    store.lead(1, Arc::new(Immediate(proposals)));
+    let applying = store.clone();
+    tokio::spawn(async move {
+        while let Some(Proposal { data, .. }) = queue.recv().await {
+            let index = applying.snapshot().index() + 1;
+            if applying.apply(&[Entry { index, data }]).is_err() {
+                return;
+            }
+        }
+    });
+    store
+}
 
 /// A cluster whose only manager `m1` is the leader.
 pub(super) struct World {
@@ -46,7 +73,7 @@ impl World {
         period: Duration,
         before: impl FnOnce(&mut Tx),
     ) -> Self {
-        let store = leading(|| time::now().into());
+        let store = leading();
         write(&store, |tx| {
             tx.create(cluster(period)).unwrap();
             before(tx);
