@@ -81,12 +81,12 @@ pub(super) async fn choose(
     let advice = "give each server an address that the others reach, such as that of a VPN: --address SERVER=IP, or --subnet";
     let tried = Vec::from_iter(failed.iter().map(|(kind, _)| kind.to_string())).join(", ");
     // Private addresses of different providers fail as a whole, and would hide the one port that is closed.
-    match failed
-        .into_iter()
-        .map(|(_, found)| found)
-        .min_by_key(|found| found.errors.len())
-    {
-        Some(closest) => {
+    // IPv6 is only the last resort of a user who has connected over IPv4.
+    let rank = |(index, (kind, found)): &(usize, (Kind, Findings))| {
+        (*index > 0 && *kind == Kind::Ipv6, found.errors.len())
+    };
+    match failed.into_iter().enumerate().min_by_key(rank) {
+        Some((_, (_, closest))) => {
             findings.errors.extend(closest.errors);
             findings.error(
                 "addresses",
