@@ -31,14 +31,14 @@ pub(super) type AssignmentsStream = BoxStream<'static, Result<AssignmentsMessage
 
 /// Returns a store that commits in a task. With a thread, a paused clock would jump during a commit, as during a stall.
 fn leading() -> Store {
-    struct Immediate(mpsc::UnboundedSender<Proposal>);
+    struct Immediate(mpsc::Sender<Proposal>);
     impl Propose for Immediate {
         fn propose(&self, proposal: Proposal) -> Result<(), Error> {
-            self.0.send(proposal).map_err(|_| Error::LostLeadership)
+            self.0.try_send(proposal).map_err(|_| Error::LostLeadership)
         }
     }
     let (store, (proposals, mut queue)) =
-        (Store::new(|| time::now().into()), mpsc::unbounded_channel());
+        (Store::new(|| time::now().into()), mpsc::channel(1 << 16));
     store.lead(1, Arc::new(Immediate(proposals)));
     let applying = store.clone();
     tokio::spawn(async move {
