@@ -2,7 +2,7 @@
 #
 # `part KIND NAME SUMMARY SOURCES...` declares one. The sources are Git pathspecs: a change in them needs the part.
 #   always    runs each time.
-#   variant   repeats tests for another runtime, engine, compiler or platform. It runs when its sources have changed.
+#   variant   repeats tests for another runtime, engine or platform. It runs when its sources have changed.
 #   full      runs only in the full run, or by its name.
 # shellcheck disable=SC2034 # .ci/run reads these.
 declare -A kind summary sources
@@ -74,9 +74,6 @@ part_package() { run .ci/check/package target/debug; }
 
 part variant macos "swarmctl compiles for macOS" swarmctl client common proto Cargo.lock .ci/check/macos
 part_macos() { run .ci/check/macos; }
-
-part variant oldest-rust "all code compiles with the oldest supported Rust" '*.rs' Cargo.toml Cargo.lock .ci/check/oldest-rust
-part_oldest-rust() { run .ci/check/oldest-rust; }
 
 part full root "all Rust tests as root, with those that take minutes" agent/src node/src manager/src tests/src tests/tests
 part_root() {

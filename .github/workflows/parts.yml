@@ -42,7 +42,7 @@ jobs:
         part: ${{ fromJSON(needs.choose.outputs.parts) }}
     # The tests need Debian, loop devices and cgroups. Their overlay mounts cannot lie on the container's own overlay.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns host
       volumes: ["/dev:/dev", "/mnt/skep:/srv", "/tmp"]
     steps:
@@ -52,7 +52,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -19,9 +19,9 @@ jobs:
           persist-credentials: false
       - name: Install the toolchain
         run: |
-          rustup toolchain install 1.94.0 --profile minimal \
+          rustup toolchain install 1.100.1 --profile minimal \
             --target x86_64-unknown-linux-gnu,aarch64-unknown-linux-gnu,x86_64-apple-darwin,aarch64-apple-darwin
-          rustup default 1.94.0
+          rustup default 1.100.1
           python3 -m venv "$RUNNER_TEMP/zig"
           "$RUNNER_TEMP/zig/bin/pip" install --requirement deploy/release/requirements.txt
           echo "$RUNNER_TEMP/zig/bin" >>"$GITHUB_PATH"

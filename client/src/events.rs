@@ -5,7 +5,8 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use jiff::Timestamp;
+/// A point in time. This is the type of jiff 0.2.
+pub use jiff02::Timestamp;
 use skep_proto::v1::{Annotations, Meta, WatchActionKind, object::Object, watch_message};
 use tokio::time::timeout;
 

@@ -4,7 +4,6 @@ use std::{future::poll_fn, io, pin::Pin, sync::Arc, task::Poll};
 
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ProtocolVersion, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
 use tokio::{io::AsyncBufRead as _, net::TcpStream};
@@ -36,7 +35,7 @@ impl Certificates {
         let private_key = unusable("private key of this client");
         let key = PrivateKeyDer::from_pem_slice(&pem::clean(&self.key).map_err(private_key)?)
             .map_err(|error| private_key(format!("it is not valid PEM: {error}")))?;
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(skep_keys::provider());
         let mut config = builder
             .with_safe_default_protocol_versions()
             .and_then(|builder| {

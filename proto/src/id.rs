@@ -1,6 +1,6 @@
 //! Identifiers of objects, sessions and clusters.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The length of every identifier in characters.
 pub const LEN: usize = 25;

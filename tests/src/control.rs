@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use skep_proto::v1::control_client::ControlClient;
@@ -60,7 +60,7 @@ async fn dial(socket: &Path, tls: bool) -> io::Result<Box<dyn Stream>> {
 
 /// Returns a TLS configuration that accepts any server certificate and has no client certificate.
 pub(crate) fn unverified() -> anyhow::Result<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = skep_keys::provider();
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?
         .dangerous()

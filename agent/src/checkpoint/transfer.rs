@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::{
     CheckpointError, Description, MOVE, Received, Saved,
-    files::{Draft, MAX_DESCRIPTION, PARTS, check_space},
+    files::{Draft, MAX_DESCRIPTION, check_space},
 };
 use crate::disk;
 
@@ -94,8 +94,7 @@ pub(crate) fn receive(
             description,
             cancel.clone(),
         )?;
-        for part in 0..PARTS.len() {
-            let expected = sent.parts[part];
+        for (part, &expected) in sent.parts.iter().enumerate() {
             let copied = draft.write(part, |out| {
                 io::copy(&mut (&mut data).take(expected), out).map_err(lost)
             })?;

@@ -150,11 +150,9 @@ fn wait_for_release(path: &Path) -> Result<redb::Database, redb::Error> {
             .truncate(false)
             .mode(0o600)
             .open(path)?;
-        let opened = FileBackend::new(file).and_then(|file| {
-            redb::Builder::new()
-                .set_cache_size(CACHE_BYTES)
-                .create_with_backend(file)
-        });
+        let opened = redb::Builder::new()
+            .set_cache_size(CACHE_BYTES)
+            .create_with_backend(FileBackend::new(file));
         match opened {
             Err(redb::DatabaseError::DatabaseAlreadyOpen)
                 if started.elapsed() < RELEASE_TIMEOUT =>

@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     session: watch::Receiver<Option<Arc<v1::SessionMessage>>>,
 ) -> Infallible {
     let Some(networks) = networks else {
-        return pending().await;
+        pending::<!>().await
     };
     let any_manager = || {
         let message = session.borrow().clone()?;

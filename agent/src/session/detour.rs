@@ -62,7 +62,7 @@ impl Detours {
         remotes
             .filter(|remote| remote.addr != self.present.remote.addr)
             .filter_map(|remote| Connection::dial(&self.tls, &remote, self.tls.current()).ok())
-            .choose_multiple(&mut rand::rng(), MAX_ASKED)
+            .sample(&mut rand::rng(), MAX_ASKED)
     }
 
     /// Sends heartbeats until the leader answers one, even if it does not know the session.

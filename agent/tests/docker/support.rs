@@ -2,7 +2,10 @@
 
 use std::{path::PathBuf, process::Command, sync::Arc, time::Duration};
 
-use bollard::{Docker, query_parameters::CreateImageOptionsBuilder};
+use bollard::{
+    Docker,
+    query_parameters::{CreateImageOptionsBuilder, InspectImageOptions},
+};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use skep_agent::{
@@ -67,7 +70,10 @@ pub(crate) async fn bench_at(socket: &str) -> Bench {
 
 /// Creates the test image if it does not exist. Returns its ID.
 async fn image(docker: &Docker, busybox: &str) -> String {
-    if let Ok(found) = docker.inspect_image(IMAGE).await {
+    if let Ok(found) = docker
+        .inspect_image(IMAGE, None::<InspectImageOptions>)
+        .await
+    {
         return found.id.unwrap();
     }
     let root = tempfile::tempdir().unwrap();
@@ -95,7 +101,12 @@ async fn image(docker: &Docker, busybox: &str) -> String {
     let body = bollard::body_full(Bytes::from(tar.stdout));
     let done = docker.create_image(Some(options.build()), Some(body), None);
     done.try_collect::<Vec<_>>().await.unwrap();
-    docker.inspect_image(IMAGE).await.unwrap().id.unwrap()
+    docker
+        .inspect_image(IMAGE, None::<InspectImageOptions>)
+        .await
+        .unwrap()
+        .id
+        .unwrap()
 }
 
 impl Bench {

@@ -154,7 +154,7 @@ mod tests {
             params
                 .distinguished_name
                 .push(rcgen::DnType::CommonName, name);
-            let pair = rcgen::KeyPair::generate().unwrap();
+            let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let signed = match &issuer {
                 Some(issuer) => params.signed_by(&pair, issuer),
                 None => params.self_signed(&pair),

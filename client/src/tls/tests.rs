@@ -19,7 +19,11 @@ fn ca(name: &str) -> Ca {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap()
 }
 
 /// Returns a certificate and its key, as PEM. The certificate is valid for `host`, and expired if `is_expired`.
@@ -29,7 +33,7 @@ fn issue(
     host: &str,
     is_expired: bool,
 ) -> (String, String) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new([host.to_owned()]).unwrap();
     params.extended_key_usages = vec![usage];
     if is_expired {
@@ -43,7 +47,7 @@ fn issue(
 async fn serve(listener: TcpListener, (chain, key): (String, String), clients: &Ca, alpn: &str) {
     let mut roots = RootCertStore::empty();
     roots.add(clients.der().clone()).unwrap();
-    let provider = Arc::new(ring::default_provider());
+    let provider = skep_keys::provider();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
     let mut config = ServerConfig::builder_with_provider(provider)

@@ -25,7 +25,7 @@ impl Key {
     /// Returns a new key.
     pub fn generate() -> Self {
         let mut seed = [0; 32];
-        let filled = ring::default_provider().secure_random.fill(&mut seed);
+        let filled = crate::provider().secure_random.fill(&mut seed);
         filled.expect("the system has random numbers");
         Self(seed)
     }

@@ -11,8 +11,10 @@
 mod credential;
 pub mod greeting;
 mod key;
+mod provider;
 mod tls;
 
 pub use credential::{Credential, Kind, MAX_ADDRESSES, Unreadable, is_address};
 pub use key::{Key, PublicKey};
+pub use provider::provider;
 pub use tls::{Purpose, connect, is_other_server, peer, server_config};

@@ -9,7 +9,7 @@ use rustls::{
         AlwaysResolvesClientRawPublicKeys, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{ring, verify_tls13_signature_with_raw_key},
+    crypto::verify_tls13_signature_with_raw_key,
     pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
     server::{
         AlwaysResolvesServerRawPublicKeys,
@@ -55,7 +55,7 @@ impl Purpose {
 /// If the provider lacks TLS 1.3.
 pub fn server_config(key: &Key) -> Result<Arc<ServerConfig>, Error> {
     let own = AlwaysResolvesServerRawPublicKeys::new(key.for_tls());
-    let mut config = ServerConfig::builder_with_provider(ring::default_provider().into())
+    let mut config = ServerConfig::builder_with_provider(crate::provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(Verifier(None)))
         .with_cert_resolver(Arc::new(own));
@@ -83,7 +83,7 @@ pub async fn connect(
     purpose: Purpose,
 ) -> io::Result<TlsStream<TcpStream>> {
     let own = AlwaysResolvesClientRawPublicKeys::new(credential.key.for_tls());
-    let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
+    let mut config = ClientConfig::builder_with_provider(crate::provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .dangerous()
@@ -134,7 +134,7 @@ macro_rules! signatures {
             shown: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let algorithms = ring::default_provider().signature_verification_algorithms;
+            let algorithms = crate::provider().signature_verification_algorithms;
             let key = SubjectPublicKeyInfoDer::from(shown.as_ref());
             verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
         }
@@ -227,7 +227,7 @@ mod tests {
     async fn a_public_key_alone_opens_nothing() {
         let (server, user, stranger) = (Key::generate(), Key::generate(), Key::generate());
         let forged = CertifiedKey::new(user.for_tls().cert.clone(), stranger.for_tls().key.clone());
-        let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
+        let mut config = ClientConfig::builder_with_provider(crate::provider())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .dangerous()

@@ -170,7 +170,7 @@ pub fn local(spec: &TaskSpec) -> impl Iterator<Item = (&Mount, &str)> {
             Some(path) => {
                 Some(path).filter(|path| follows_compose && directory::name(path).is_some())?
             }
-            None => Some(&*mount.source).filter(|_| is_plain(mount))?,
+            None => is_plain(mount).then_some(&*mount.source)?,
         };
         let covers = |name: &String| *name == mount.source || Path::new(source).starts_with(name);
         (!shared.iter().flatten().any(covers)).then_some((mount, source))

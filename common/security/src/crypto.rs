@@ -30,6 +30,10 @@ pub(crate) const MAX_PEM_BYTES: usize = 1 << 20;
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         use provider::cipher_suite::*;
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see docs/internals/libraries.md"
+        )]
         let mut ring = provider::default_provider();
         ring.cipher_suites = vec![
             TLS13_AES_256_GCM_SHA384,

@@ -94,7 +94,8 @@ impl RootCa {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn generate() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(|error| Error::unusable("root key", error))?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| Error::unusable("root key", error))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, ROOT_CN);

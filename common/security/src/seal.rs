@@ -9,7 +9,7 @@ use prost::{
     Message as _,
     encoding::{WireType, encode_key, encode_varint},
 };
-use rand::RngCore as _;
+use rand::Rng as _;
 use salsa20::{
     XSalsa20,
     cipher::{KeyIvInit as _, StreamCipher as _},

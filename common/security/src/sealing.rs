@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use poly1305::{Poly1305, universal_hash::UniversalHash as _};
-use rand::RngCore as _;
+use rand::Rng as _;
 use salsa20::{XSalsa20, cipher::StreamCipher as _};
 
 use crate::{

@@ -7,7 +7,7 @@
 
 use std::{fmt, str::FromStr};
 
-use rand::RngCore as _;
+use rand::Rng as _;
 use skep_proto::id::base36;
 use subtle::ConstantTimeEq as _;
 

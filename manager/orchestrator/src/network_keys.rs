@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use skep_proto::v1::{Cluster, EncryptionKey, encryption_key::Algorithm};
 use skep_store::Kind;
 

@@ -240,9 +240,9 @@ impl Series {
             .mode(0o600)
             .open(path)?;
         // A crash can leave half a line.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
-        if last != [b'\n'] {
+        if last != *b"\n" {
             file.write_all(b"\n")?;
         }
         Ok(file)

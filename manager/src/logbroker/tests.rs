@@ -5,7 +5,7 @@ mod world;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use skep_proto::v1::{
     LogMessage, LogSelector, LogSubscriptionOptions, PublishLogsMessage, SubscribeLogsRequest,
     TaskState,

@@ -111,7 +111,7 @@ impl Feed {
             after = entries.last().map_or(after, |entry| entry.index);
             // If there are older entries to send, this subscription is dropped. Its commits would
             // only fill memory until then.
-            let live = Some(live).filter(|_| after >= through);
+            let live = (after >= through).then_some(live);
             for entry in &entries {
                 let messages = self.matcher.replayed(entry);
                 for message in messages.map_err(|error| Status::internal(error.to_string()))? {

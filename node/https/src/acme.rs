@@ -6,6 +6,7 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, Order,
     OrderStatus, RetryPolicy,
 };
+use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 use skep_client::{
     Client,
     https::{
@@ -127,10 +128,21 @@ async fn attempt(client: &Client, world: &World, domain: &Domain) -> Result<Cert
     if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
         return Err(refusal(&mut order).await?);
     }
-    let key = order.finalize().await?;
+    let (key, request) = signing_request(domain)
+        .map_err(|why| stop(Cause::Other, format!("cannot create a key: {why}")))?;
+    order.finalize_csr(request.der()).await?;
     let chain = order.poll_certificate(&POLLING).await?;
-    let certificate = Certificate::parse(format!("{chain}\n{key}").as_bytes());
+    let certificate = Certificate::parse(format!("{chain}\n{}", key.serialize_pem()).as_bytes());
     certificate.map_err(|why| stop(Cause::Other, format!("the CA has sent a file, but {why}")))
+}
+
+/// Creates a key, and the request for its certificate. The ACME client would choose P-384, which slows each handshake.
+fn signing_request(domain: &Domain) -> Result<(KeyPair, CertificateSigningRequest), rcgen::Error> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let mut params = CertificateParams::new([domain.to_string()])?;
+    params.distinguished_name = DistinguishedName::new();
+    let request = params.serialize_request(&key)?;
+    Ok((key, request))
 }
 
 /// Names the certificate that the order replaces, which exempts it from the rate limits of Let's Encrypt.

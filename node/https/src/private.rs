@@ -124,7 +124,7 @@ fn root_parameters(key: &KeyPair, now: i64) -> Result<CertificateParams, Error> 
 }
 
 pub(crate) fn generate_key() -> Result<String, Error> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())
 }
 
 /// Returns the labels of the root, with a certificate for these suffixes. There must be at least one.
@@ -152,7 +152,10 @@ pub(crate) fn sign_root(key: &str, suffixes: &BTreeSet<String>, now: i64) -> Res
 
 /// Returns a new certificate, signed with the key of the root.
 pub(crate) fn issue(root_key: &str, domain: &Domain, now: i64) -> Result<Certificate, Error> {
-    let (root_key, key) = (KeyPair::from_pem(root_key)?, KeyPair::generate()?);
+    let (root_key, key) = (
+        KeyPair::from_pem(root_key)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     let issuer = Issuer::new(root_parameters(&root_key, now)?, root_key);
     let mut params = parameters(vec![domain.to_string()], now, LIFETIME)?;
     (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
@@ -168,7 +171,6 @@ mod tests {
     use rustls::{
         RootCertStore,
         client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
-        crypto::ring,
         pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     };
 
@@ -206,7 +208,7 @@ mod tests {
         let der = |text: &str| CertificateDer::from_pem_slice(text.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(der(&root[CERTIFICATE])).unwrap();
-        let provider = Arc::new(ring::default_provider());
+        let provider = skep_keys::provider();
         let visitor = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
             .unwrap();

@@ -1,6 +1,6 @@
 //! The connections of the ACME client.
 
-use std::{error::Error as StdError, pin::Pin, sync::Arc, time::Duration};
+use std::{error::Error as StdError, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, StatusCode, header::RETRY_AFTER};
@@ -10,7 +10,6 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use reqwest::redirect::Policy;
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
 use serde_json::Value;
@@ -50,7 +49,7 @@ impl Transport {
         roots.add_parsable_certificates(
             CertificateDer::pem_slice_iter(roots_in_pem.as_bytes()).flatten(),
         );
-        let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let tls = ClientConfig::builder_with_provider(skep_keys::provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();

@@ -29,13 +29,17 @@ fn ca(name: &str) -> Issuer {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap()
 }
 
 /// Writes a certificate and its key into `dir`, with the names that the stock client expects.
 fn issue(dir: &Path, trusted: &Issuer, signer: &Issuer, usage: ExtendedKeyUsagePurpose) {
     fs::create_dir_all(dir).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.extended_key_usages = vec![usage];
     let certificate = params.signed_by(&key, signer).unwrap();

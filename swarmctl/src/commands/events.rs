@@ -5,10 +5,9 @@ mod event;
 use std::pin::pin;
 
 use clap::Args;
-use jiff::Timestamp;
 use skep_client::{
     History,
-    events::{self, Period},
+    events::{self, Period, Timestamp},
 };
 use skep_proto::v1::ListNodesRequest;
 

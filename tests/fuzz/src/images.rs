@@ -39,7 +39,7 @@ pub(crate) fn layer(input: &[u8]) {
 /// Corrects the checksums of all headers. Otherwise almost every input would fail at this check.
 fn with_checksums(input: &[u8]) -> Vec<u8> {
     let mut input = input.to_vec();
-    for block in input.chunks_exact_mut(BLOCK) {
+    for block in input.as_chunks_mut::<BLOCK>().0 {
         if block[257..].starts_with(b"ustar") {
             block[148..156].fill(b' ');
             let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();

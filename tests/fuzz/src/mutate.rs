@@ -1,6 +1,6 @@
 //! Random changes of inputs.
 
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 
 use crate::MAX_BYTES;
 

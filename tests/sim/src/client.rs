@@ -16,7 +16,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use skep_store::{Error, Snapshot, Store};
 use tokio::sync::oneshot;
 

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skep_raft::{
     Batch, Error, Loaded, LocalMember, LogStore, MemoryLog, Rotation, SealedLog, SnapshotWriter,
     WrittenSnapshot,

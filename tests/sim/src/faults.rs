@@ -1,6 +1,6 @@
 //! Injecting faults at random times.
 
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 
 use super::{
     Violation,

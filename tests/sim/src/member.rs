@@ -8,7 +8,7 @@ mod stopping;
 
 use std::{collections::VecDeque, sync::Arc};
 
-use rand::Rng;
+use rand::RngExt;
 use skep_proto::v1::{RaftMember, RaftMemberStatus};
 use skep_raft::{
     LocalMember, OwnSnapshot,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skep_raft::drive::WireMessage;
 
 use super::plan::{MILLISECOND, Micros, SECOND, Scenario};

@@ -1,7 +1,7 @@
 //! The operations of clients: random transactions. They record what they read and wrote, and the client
 //! compares that with the history.
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skep_proto::v1::{
     Annotations, Cluster, ClusterSpec, Config, ConfigSpec, Node, RaftConfig, TaskState,
     node_spec::Availability,

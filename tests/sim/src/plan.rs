@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::mutation::Mutation;
 

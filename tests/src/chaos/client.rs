@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use skep_proto::v1::{
     Annotations, ConfigSpec, CreateConfigRequest, GetConfigRequest, RemoveConfigRequest,
     UpdateConfigRequest, Version, control_client::ControlClient,

@@ -15,10 +15,10 @@ mod registry;
 mod takeover;
 mod work;
 
-/// Returns the path of `swarmd`. The tests of the workspace build it beside the directory of this program.
+/// Returns the path of `swarmd`. The tests of the workspace build it in a directory above this program.
 fn swarmd() -> std::path::PathBuf {
     let own = std::env::current_exe().unwrap();
-    let program = own.parent().unwrap().with_file_name("swarmd");
-    assert!(program.exists(), "build it with `cargo build --bin swarmd`");
-    program
+    let mut candidates = own.ancestors().map(|dir| dir.join("swarmd"));
+    let program = candidates.find(|it| it.is_file());
+    program.expect("build it with `cargo build --bin swarmd`")
 }

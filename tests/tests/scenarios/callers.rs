@@ -11,7 +11,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
 use skep_proto::v1::{Cluster as ClusterObject, Node};
@@ -144,7 +143,7 @@ impl Swarm {
 
 /// Issues a certificate with `root`, as if the current time was `ahead` seconds later.
 fn certified(root: &RootCa, who: &Identity, ahead: i64) -> Pair {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = CertificateParams::default()
         .serialize_request(&key)
         .unwrap();
@@ -173,7 +172,7 @@ impl Connection {
         let mut roots = RootCertStore::empty();
         let root = CertificateDer::from_pem_slice(trusted.cert_pem()).unwrap();
         roots.add(root).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(skep_keys::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);

@@ -189,7 +189,7 @@ async fn a_forged_certificate_request_gives_no_further_rights() {
     let name = &mut params.distinguished_name;
     name.push(rcgen::DnType::CommonName, cluster.id("manager-1"));
     name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = params.serialize_request(&key).unwrap().pem().unwrap();
     let token = cluster
         .object()

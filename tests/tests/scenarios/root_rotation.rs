@@ -9,9 +9,7 @@ use std::{
 };
 
 use rcgen::{CertificateParams, KeyPair};
-use rustls::{
-    ServerConfig, crypto::ring, pki_types::CertificateDer, pki_types::pem::PemObject as _,
-};
+use rustls::{ServerConfig, pki_types::CertificateDer, pki_types::pem::PemObject as _};
 use serde_json::{Value, json};
 use skep_proto::v1::{
     Cluster as ClusterObject, ExternalCa, IssueNodeCertificateRequest,
@@ -224,7 +222,7 @@ async fn cfssl(root: RootCa, failures: usize) -> (String, Arc<AtomicUsize>) {
 }
 
 fn server_of(root: &RootCa) -> ServerConfig {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = CertificateParams::default()
         .serialize_request(&key)
         .unwrap();
@@ -236,7 +234,7 @@ fn server_of(root: &RootCa) -> ServerConfig {
     let csr = csr.pem().unwrap();
     let cert = root.issue(csr.as_bytes(), &who, Duration::ZERO, SystemTime::now());
     let cert = CertificateDer::from_pem_slice(&cert.unwrap()).unwrap();
-    ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ServerConfig::builder_with_provider(skep_keys::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

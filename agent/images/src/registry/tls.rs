@@ -37,6 +37,10 @@ static SYSTEM: LazyLock<Vec<Certificate>> = LazyLock::new(|| {
 
 /// Returns the configuration for a registry whose certificates are in `directory`, which need not exist. Blocks.
 pub(super) fn config(directory: &Path, is_verified: bool) -> Result<ClientConfig, Error> {
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; see docs/internals/libraries.md"
+    )]
     let provider = Arc::new(crypto::ring::default_provider());
     let (mut trusted, mut own) = (Vec::new(), Vec::new());
     for path in files(directory)? {

@@ -56,11 +56,15 @@ fn authority(name: &str, host: &str, last_year: i32) -> Authority {
     let mut parameters = parameters(name, &[host]);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.not_after = rcgen::date_time_ymd(last_year, 1, 1);
-    Authority::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+    Authority::self_signed(
+        parameters,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap()
 }
 
 fn issue(authority: &Authority) -> (Certificate, KeyPair) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let parameters = parameters(
         "leaf",
         &["secure.test", "other.test", "registry-1.docker.io"],
@@ -101,12 +105,21 @@ impl Certificates {
         };
         let mut roots = RootCertStore::empty();
         roots.add(self.private.der().clone()).unwrap();
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see docs/internals/libraries.md"
+        )]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients = match tls {
-            Tls::Mutual => WebPkiClientVerifier::builder(roots.into()).build().unwrap(),
+            Tls::Mutual => {
+                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+                    .build()
+                    .unwrap()
+            }
             _ => WebPkiClientVerifier::no_client_auth(),
         };
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_client_cert_verifier(clients)

@@ -129,6 +129,10 @@ pub(crate) struct Lab {
 
 impl Lab {
     pub(crate) async fn start(directory: PathBuf) -> Self {
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see docs/internals/libraries.md"
+        )]
         let provider = rustls::crypto::ring::default_provider();
         provider.install_default().unwrap();
         let certificates = Certificates::new();

@@ -6,8 +6,8 @@ use bollard::{
     Docker,
     models::{ContainerConfig, ContainerCreateBody, HostConfig},
     query_parameters::{
-        CommitContainerOptionsBuilder, CreateImageOptionsBuilder, RemoveContainerOptions,
-        RemoveImageOptions, WaitContainerOptions,
+        CommitContainerOptionsBuilder, CreateImageOptionsBuilder, ExportImageOptions,
+        InspectImageOptions, RemoveContainerOptions, RemoveImageOptions, WaitContainerOptions,
     },
 };
 use bytes::Bytes;
@@ -98,9 +98,18 @@ async fn a_saved_image_has_the_files_that_its_containers_have() {
         .commit_container(commit.build(), config)
         .await
         .unwrap();
-    let id = docker.inspect_image(&name).await.unwrap().id.unwrap();
+    let id = docker
+        .inspect_image(&name, None::<InspectImageOptions>)
+        .await
+        .unwrap()
+        .id
+        .unwrap();
     let saved = place.path().join("saved.tar");
-    fs::write(&saved, all(docker.export_image(&name)).await).unwrap();
+    fs::write(
+        &saved,
+        all(docker.export_image(&name, None::<ExportImageOptions>)).await,
+    )
+    .unwrap();
     let expected = exported(&all(docker.export_container(&changed)).await);
     docker
         .remove_container(&changed, None::<RemoveContainerOptions>)

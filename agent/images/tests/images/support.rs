@@ -51,7 +51,7 @@ pub(crate) async fn is_emptied(store: &Path, part: &str) {
 
 /// Returns bytes that cannot be compressed.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
     let mut noise = vec![0; length];
     StdRng::seed_from_u64(seed).fill_bytes(&mut noise);
     noise

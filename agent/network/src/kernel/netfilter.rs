@@ -7,10 +7,11 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_DUMP};
-use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+use libc::NETLINK_NETFILTER;
+use netlink_packet_core::NLM_F_DUMP;
+use netlink_sys::Socket;
 
-use super::socket::{self, attribute};
+use super::socket::{self, attribute, encode, nested};
 
 // The names are those of the kernel's headers.
 const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
@@ -49,17 +50,6 @@ pub(crate) struct Flow {
     pub(crate) destination: SocketAddr,
     /// The address after translation.
     pub(crate) server: IpAddr,
-}
-
-fn encode(kind: u16, value: impl Into<Vec<u8>>) -> Vec<u8> {
-    let attribute = DefaultNla::new(kind, value.into());
-    let mut bytes = vec![0; attribute.buffer_len()];
-    attribute.emit(&mut bytes);
-    bytes
-}
-
-fn nested(kind: u16, value: impl Into<Vec<u8>>) -> Vec<u8> {
-    encode(kind | NLA_F_NESTED, value)
 }
 
 /// Whether a chain exists and has rules.

@@ -9,7 +9,8 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NetlinkSerializable as _};
+use libc::NETLINK_ROUTE;
+use netlink_packet_core::{Emitable as _, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::{
     RouteNetlinkMessage,
     link::{
@@ -18,7 +19,7 @@ use netlink_packet_route::{
         LinkMessage,
     },
 };
-use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+use netlink_sys::Socket;
 use rustix::{io::Errno, net::netdevice::name_to_index};
 
 use super::socket::{self, attribute, number};
@@ -55,8 +56,8 @@ impl Netlink {
         flags: u16,
         each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        message.emit(&mut bytes).map_err(io::Error::other)?;
         socket::request(&self.0, message.message_type(), flags, &bytes, each)
     }
 
@@ -141,7 +142,7 @@ impl Netlink {
         ];
         let kind = LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(link(0, peer)))),
+            LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(link(0, peer))])),
         ]);
         // udev replaces a random address, which would make the neighbour entry at the other end wrong.
         let mut outer = mac;

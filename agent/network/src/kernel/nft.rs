@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 
 use super::{program, socket};
 

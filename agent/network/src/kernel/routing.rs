@@ -90,7 +90,7 @@ impl Netlink {
     ) -> io::Result<()> {
         let mut message = route(index, gateway, table);
         if gateway.is_ipv4() {
-            message.header.flags = RouteFlags::Onlink;
+            message.header.flags = RouteFlags::OnLink;
         }
         message
             .attributes
@@ -115,10 +115,7 @@ impl Netlink {
             Selector::FromUdpPort(port) => vec![
                 Priority(13),
                 RuleAttribute::IpProtocol(IpProtocol::Udp),
-                SourcePortRange(RulePortRange {
-                    start: port,
-                    end: port,
-                }),
+                SourcePortRange(RulePortRange::new(port, port)),
             ],
         };
         unless(
@@ -144,7 +141,7 @@ impl Netlink {
     pub(crate) fn set_behind(&self, port: u32, mac: Mac, is_behind: bool) -> io::Result<()> {
         let mut message = neighbour(port, AddressFamily::Bridge, Some(mac));
         // A permanent entry would be an address of the bridge itself. No frame can move a sticky one.
-        message.header.state = NeighbourState::Noarp;
+        message.header.state = NeighbourState::NoArp;
         message.header.flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
         self.put_or_remove(message, is_behind)
     }
@@ -205,7 +202,7 @@ fn address(index: u32, net: IpNet) -> AddressMessage {
                 .push(AddressAttribute::Broadcast(net.broadcast()));
         }
         IpNet::V4(_) => {}
-        IpNet::V6(_) => message.header.flags = AddressHeaderFlags::Nodad,
+        IpNet::V6(_) => message.header.flags = AddressHeaderFlags::NoDad,
     }
     message
 }

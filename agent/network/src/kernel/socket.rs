@@ -2,13 +2,15 @@
 
 use std::io;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer};
+use libc::{NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{
+    DefaultMessage, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_REQUEST, NetlinkBuffer,
+    NetlinkMessage, NlasIterator,
+};
 use netlink_sys::{Socket, SocketAddr};
 
-const HEADER: usize = 16;
-
-pub(super) fn open(protocol: isize) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+pub(super) fn open(protocol: i32) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     Ok(socket)
@@ -22,19 +24,17 @@ pub(super) fn request(
     payload: &[u8],
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let mut bytes = [&[0; HEADER], payload].concat();
-    let length = bytes.len().try_into().map_err(io::Error::other)?;
-    let mut header = NetlinkBuffer::new(&mut bytes);
-    header.set_length(length);
-    header.set_message_type(kind);
-    header.set_flags(NLM_F_REQUEST | NLM_F_ACK | flags);
+    let mut message = NetlinkMessage::from(DefaultMessage::new(kind, payload.to_vec()));
+    message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).map_err(io::Error::other)?;
     socket.send(&bytes, 0)?;
     loop {
         let (answers, _) = socket.recv_from_full()?;
         let mut rest = &answers[..];
         while !rest.is_empty() {
-            let answer = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
-            if [NLMSG_DONE, NLMSG_ERROR].contains(&answer.message_type()) {
+            let answer = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
+            if [NLMSG_DONE, NLMSG_ERROR].contains(&answer.message_type().into()) {
                 return match answer
                     .payload()
                     .first_chunk()
@@ -57,11 +57,23 @@ pub(super) fn request(
 /// Answers are not decoded as a whole, because that fails on attributes of kernels that are newer than the library.
 pub(super) fn attribute<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |bytes, kind| {
-        let mut all = netlink_packet_core::NlasIterator::new(bytes).map_while(Result::ok);
-        let found = all.find(|it| it.kind() == *kind)?;
-        let length = found.length().into();
-        found.into_inner().get(4..length)
+        let mut all = NlasIterator::new(bytes).ok()?;
+        Some(all.find(|it| it.kind_bare() == *kind)?.value())
     })
+}
+
+/// Encodes an attribute. The values of requests are far below the limit of 64 KiB.
+pub(super) fn encode(kind: u16, value: impl AsRef<[u8]>) -> Vec<u8> {
+    let value = value.as_ref();
+    let length = 4 + value.len();
+    let mut bytes = [&(length as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(length.next_multiple_of(4), 0);
+    bytes
+}
+
+/// Encodes an attribute that contains other attributes.
+pub(super) fn nested(kind: u16, attributes: impl AsRef<[u8]>) -> Vec<u8> {
+    encode(kind | NLA_F_NESTED, attributes)
 }
 
 /// Reads an IPv4 or IPv6 address.

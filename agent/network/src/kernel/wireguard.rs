@@ -6,11 +6,12 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use netlink_packet_core::{NLA_F_NESTED, NLM_F_DUMP, NlasIterator};
-use netlink_sys::{Socket, protocols::NETLINK_GENERIC};
+use libc::NETLINK_GENERIC;
+use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
+use netlink_sys::Socket;
 use rustix::net::AddressFamily;
 
-use super::socket::{self, attribute};
+use super::socket::{self, attribute, encode, nested};
 
 /// The family of generic netlink that tells the numbers of the others.
 const CONTROLLER: u16 = 0x10;
@@ -48,7 +49,7 @@ pub(crate) struct WireGuard {
 impl WireGuard {
     pub(crate) fn open(index: u32) -> io::Result<Self> {
         let (socket, mut family) = (socket::open(NETLINK_GENERIC)?, None);
-        let request = [GET_FAMILY.into(), field(FAMILY_NAME, b"wireguard\0")].concat();
+        let request = [GET_FAMILY.into(), encode(FAMILY_NAME, b"wireguard\0")].concat();
         socket::request(&socket, CONTROLLER, 0, &request, |answer| {
             family = value(answer, FAMILY_ID).and_then(|it| it.try_into().ok());
         })?;
@@ -69,7 +70,7 @@ impl WireGuard {
     ) -> io::Result<()> {
         let request = [
             &header,
-            &*field(DEVICE_INDEX, &self.index.to_ne_bytes()),
+            &*encode(DEVICE_INDEX, self.index.to_ne_bytes()),
             fields,
         ]
         .concat();
@@ -79,8 +80,8 @@ impl WireGuard {
     /// Sets the private key and the UDP port. The same values again do not disturb any session.
     pub(crate) fn configure(&self, key: &Key, port: u16) -> io::Result<()> {
         let fields = [
-            field(DEVICE_PRIVATE_KEY, key),
-            field(DEVICE_PORT, &port.to_ne_bytes()),
+            encode(DEVICE_PRIVATE_KEY, key),
+            encode(DEVICE_PORT, port.to_ne_bytes()),
         ];
         self.request(SET_DEVICE, 0, &fields.concat(), |_| ())
     }
@@ -94,7 +95,8 @@ impl WireGuard {
             let listed = NlasIterator::new(value(answer, DEVICE_PEERS).unwrap_or_default());
             peers.extend(
                 listed
-                    .map_while(Result::ok)
+                    .into_iter()
+                    .flatten()
                     .filter_map(|it| key(attribute(it.value(), &[PEER_KEY]))),
             );
         })?;
@@ -129,14 +131,14 @@ impl WireGuard {
             .concat(),
         };
         let address = [
-            field(ADDRESS_FAMILY, &family(AddressFamily::INET)),
-            field(ADDRESS_IP, &address.octets()),
-            field(ADDRESS_PREFIX, &[32]),
+            encode(ADDRESS_FAMILY, family(AddressFamily::INET)),
+            encode(ADDRESS_IP, address.octets()),
+            encode(ADDRESS_PREFIX, [32]),
         ];
         self.set_peer(
             key,
             &[
-                field(PEER_ENDPOINT, &endpoint),
+                encode(PEER_ENDPOINT, &endpoint),
                 list(PEER_ADDRESSES, &address.concat()),
             ]
             .concat(),
@@ -144,11 +146,11 @@ impl WireGuard {
     }
 
     pub(crate) fn remove_peer(&self, key: &Key) -> io::Result<()> {
-        self.set_peer(key, &field(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes()))
+        self.set_peer(key, &encode(PEER_FLAGS, REMOVE_PEER.to_ne_bytes()))
     }
 
     fn set_peer(&self, key: &Key, fields: &[u8]) -> io::Result<()> {
-        let peer = [&field(PEER_KEY, key), fields].concat();
+        let peer = [&encode(PEER_KEY, key), fields].concat();
         self.request(SET_DEVICE, 0, &list(DEVICE_PEERS, &peer), |_| ())
     }
 }
@@ -158,15 +160,7 @@ fn value(answer: &[u8], kind: u16) -> Option<&[u8]> {
     attribute(answer.get(GET_DEVICE.len()..)?, &[kind])
 }
 
-/// Encodes an attribute. No value here has more than 200 bytes.
-fn field(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = 4 + value.len();
-    let mut bytes = [&(length as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
-    bytes.resize(length.next_multiple_of(4), 0);
-    bytes
-}
-
 /// Encodes a list with one item.
 fn list(kind: u16, item: &[u8]) -> Vec<u8> {
-    field(kind | NLA_F_NESTED, &field(NLA_F_NESTED, item))
+    nested(kind, nested(0, item))
 }

@@ -76,7 +76,7 @@ fn choose(driver: &Driver, mut chosen: BTreeSet<Path>) -> io::Result<Vec<Probe>>
         .nodes
         .keys()
         .filter(|id| **id != driver.node_id);
-    let others = others.choose_multiple(&mut rand::rng(), SAMPLE).into_iter();
+    let others = others.sample(&mut rand::rng(), SAMPLE).into_iter();
     chosen.extend(others.flat_map(|id| [(id.clone(), false), (id.clone(), true)]));
     // Each path is tested in the shared network with the largest packets.
     let mut overlays: Vec<_> = driver

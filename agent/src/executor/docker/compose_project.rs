@@ -11,7 +11,7 @@ use bollard::{
         ContainerInspectResponse, ContainerUpdateBody, HealthStatusEnum, MountPoint, RestartPolicy,
         VolumeCreateRequest,
     },
-    query_parameters::{ListContainersOptions, ListContainersOptionsBuilder},
+    query_parameters::{InspectImageOptions, ListContainersOptions, ListContainersOptionsBuilder},
 };
 use futures_util::future::try_join_all;
 use skep_model::image::Reference;
@@ -106,8 +106,14 @@ async fn describe(
         config.image.unwrap_or_default(),
         details.image.unwrap_or_default(),
     );
-    let stored =
-        found(engine.docker().inspect_image(&image_id).await, "image")?.unwrap_or_default();
+    let stored = found(
+        engine
+            .docker()
+            .inspect_image(&image_id, None::<InspectImageOptions>)
+            .await,
+        "image",
+    )?
+    .unwrap_or_default();
     let repository = |text: &str| {
         Reference::parse(text).map(|name| (name.registry().to_owned(), name.repository()))
     };

@@ -264,7 +264,7 @@ impl DockerController {
             && state.running
         {
             self.attach_ingress(&plugin, &id).await?;
-            let hosts = Some(&state.hosts_file).filter(|_| compose::follows(self.task.spec()));
+            let hosts = compose::follows(self.task.spec()).then_some(&state.hosts_file);
             let host_address = hosts.and_then(|path| hosts::own_address(path, &state.hostname));
             plugin.complete(&self.task_id, host_address).await?;
         }

@@ -11,8 +11,8 @@ use bollard::{
     },
     query_parameters::{
         CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder,
-        ImportImageOptions, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
-        StopContainerOptionsBuilder,
+        ImportImageOptions, InspectImageOptions, ListContainersOptionsBuilder,
+        RemoveContainerOptionsBuilder, StopContainerOptionsBuilder,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -222,7 +222,9 @@ impl Engine {
     /// Starts a container. Does nothing if it runs already.
     pub(super) async fn start(&self, id: &str) -> Result<(), Failure> {
         let started = self.docker.start_container(id, None).await;
-        started.map_err(failure("starting container failed"))
+        started
+            .map(drop)
+            .map_err(failure("starting container failed"))
     }
 
     /// Stops a container, and kills it `grace` seconds after the stop signal. Returns when it has ended.
@@ -269,7 +271,7 @@ impl Engine {
                 .and_then(|health| health.log.as_ref()?.last()?.start.as_ref());
             let checked_at = last
                 .and_then(|time| time.parse::<jiff::Timestamp>().ok())
-                .map(Into::into);
+                .and_then(|time| time.try_into().ok());
             let health = state.health.and_then(|health| health.status);
             ContainerState {
                 never_started: state.status == Some(Status::CREATED),
@@ -324,7 +326,13 @@ impl Engine {
     }
 
     pub(super) async fn has_image(&self, reference: &str) -> Result<bool, Failure> {
-        found(self.docker.inspect_image(reference).await, "image").map(|it| it.is_some())
+        found(
+            self.docker
+                .inspect_image(reference, None::<InspectImageOptions>)
+                .await,
+            "image",
+        )
+        .map(|it| it.is_some())
     }
 
     /// Loads an archive of images. Reading it may block.
@@ -349,7 +357,7 @@ impl Engine {
         let mut docker = self.docker.clone();
         docker.set_timeout(Duration::from_secs(PULL_TIMEOUT));
         if !auth.is_empty() {
-            // bollard would encode the credentials in standard base64, which older engines do not accept.
+            // The credentials are encoded already. bollard takes only decoded ones.
             let mut header: http::HeaderValue = auth.parse().map_err(|_| {
                 Failure::Fatal("the credentials for the registry are malformed".to_owned())
             })?;

@@ -2,7 +2,10 @@
 
 use std::io::{Seek as _, Write as _};
 
-use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, RemoveImageOptions};
+use bollard::query_parameters::{
+    ExportImageOptions, InspectImageOptions, ListContainersOptions, ListImagesOptions,
+    RemoveImageOptions,
+};
 use futures_util::{
     TryStreamExt as _,
     future::{BoxFuture, FutureExt as _},
@@ -34,7 +37,9 @@ impl LocalImages for Engine {
         async move {
             parse(reference)?;
             let image = found(
-                self.docker().inspect_image(&local_name(reference)).await,
+                self.docker()
+                    .inspect_image(&local_name(reference), None::<InspectImageOptions>)
+                    .await,
                 "image",
             )?;
             Ok(image.map(|image| image.id.unwrap_or_default()))
@@ -152,7 +157,7 @@ async fn list(engine: &Engine) -> Result<Vec<Listed>, Failure> {
 async fn export(engine: &Engine, id: &str, blobs: Blobs) -> Result<Exported, Failure> {
     let (mut file, mut chunks) = (
         blobs.scratch().map_err(fatal)?,
-        engine.docker().export_image(id),
+        engine.docker().export_image(id, None::<ExportImageOptions>),
     );
     while let Some(chunk) = chunks
         .try_next()
@@ -209,7 +214,14 @@ pub(super) async fn inspect(
     engine: &Engine,
     reference: &str,
 ) -> Result<Option<ImageFacts>, Failure> {
-    let Some(image) = found(engine.docker().inspect_image(reference).await, "image")? else {
+    let Some(image) = found(
+        engine
+            .docker()
+            .inspect_image(reference, None::<InspectImageOptions>)
+            .await,
+        "image",
+    )?
+    else {
         return Ok(None);
     };
     let repository = |text: &str| {

@@ -44,9 +44,9 @@ impl Engine {
         let request = SwarmJoinRequest {
             // A worker does not listen. Engines require the value nevertheless. This is the default of
             // `docker swarm join`.
-            listen_addr: Some("0.0.0.0:2377".to_owned()),
-            remote_addrs: Some(vec![addr.to_owned()]),
-            join_token: Some(token.to_owned()),
+            listen_addr: "0.0.0.0:2377".to_owned(),
+            remote_addrs: vec![addr.to_owned()],
+            join_token: token.to_owned(),
             ..SwarmJoinRequest::default()
         };
         let joined = self.docker().join_swarm(request).await;

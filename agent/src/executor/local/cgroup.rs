@@ -90,14 +90,6 @@ impl Cgroups {
         self.enable("memory").is_ok() && self.base("memory").join("memory.swap.max").exists()
     }
 
-    /// Keeps a task from using swap. Only version 2 has a file for this.
-    pub(crate) fn forbid_swap(&self, task_id: &str) -> io::Result<()> {
-        fs::write(
-            self.base("memory").join(task_id).join("memory.swap.max"),
-            "0",
-        )
-    }
-
     fn base(&self, controller: &str) -> PathBuf {
         if self.unified {
             self.root.join("skep")

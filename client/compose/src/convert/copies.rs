@@ -64,9 +64,10 @@ impl<'a> Converter<'a> {
         let position = self.position("files", &mount.source, |this| {
             this.file(path, mode, entry, &refuse)
         })?;
-        let owner = Some(self.context.files.owner(path))
-            .filter(|_| mode & 0o004 == 0)
-            .unwrap_or_default();
+        let owner = match mode & 0o004 {
+            0 => self.context.files.owner(path),
+            _ => Default::default(),
+        };
         let file = FileTarget {
             name: mount.target.clone(),
             uid: owner.uid.to_string(),

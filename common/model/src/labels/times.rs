@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use croner::{Cron, errors::CronError, parser::CronParser};
+use croner::{Cron, CronError, parser::CronParser};
 use jiff::{
     Timestamp,
     civil::date,
@@ -47,7 +47,7 @@ impl Zone {
     /// Formats a Unix time as the clocks of the zone show it: `2026-03-29 03:00:00 CEST`.
     pub fn format(&self, seconds: i64) -> Option<String> {
         let time = Timestamp::from_second(seconds).ok()?;
-        let local = time.to_zoned(self.0.clone());
+        let local = time.to_zoned_datetime(self.0.clone());
         Some(local.strftime("%F %T %Z").to_string())
     }
 }
@@ -172,7 +172,8 @@ impl Times {
                 Some(time - passed + interval)
             }
             Rule::Wildcard(cron) => {
-                let next = cron.find_next_occurrence(&instant.to_zoned(zone.clone()), false);
+                let next =
+                    cron.find_next_occurrence(&instant.to_zoned_datetime(zone.clone()), false);
                 Some(next.ok()?.timestamp().as_second())
             }
             Rule::Fixed(cron) => {

@@ -27,7 +27,7 @@ struct Budget(AtomicUsize);
 impl Budget {
     fn take(&self, bytes: usize) -> Result<()> {
         let take = |left: usize| left.checked_sub(bytes);
-        match self.0.fetch_update(Relaxed, Relaxed, take) {
+        match self.0.try_update(Relaxed, Relaxed, take) {
             Ok(_) => Ok(()),
             Err(_) => Err(failed(format!("functions make more than {MAX_MADE} bytes"))),
         }

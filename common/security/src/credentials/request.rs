@@ -17,7 +17,7 @@ impl CertificateRequest {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn generate() -> Result<Self, Error> {
-        Self::of(KeyPair::generate())
+        Self::of(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256))
     }
 
     /// Creates a request for the key of existing credentials.

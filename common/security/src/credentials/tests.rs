@@ -237,3 +237,10 @@ fn r36_clocks_may_differ_by_45_minutes_and_more_is_called_clock_skew() {
         assert!(text.contains("clock skew"), "{text}");
     }
 }
+
+#[test]
+fn the_key_of_a_node_has_the_curve_that_engines_use() {
+    let request = CertificateRequest::generate().unwrap();
+    let key = rcgen::KeyPair::from_pem(str::from_utf8(request.key_pem()).unwrap()).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+}

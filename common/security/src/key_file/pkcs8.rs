@@ -8,7 +8,7 @@ use pkcs8::{
         pbes2::{EncryptionScheme, Kdf, Parameters, Pbkdf2Params, Pbkdf2Prf, Salt},
     },
 };
-use rand::RngCore as _;
+use rand::Rng as _;
 use zeroize::Zeroizing;
 
 use crate::{Error, UnlockKey};

@@ -207,7 +207,7 @@ fn the_validity_window_is_rounded_and_backdated() {
 #[test]
 fn what_a_request_asks_for_is_overridden() {
     let ca = RootCa::generate().unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params =
         CertificateParams::new(vec!["swarm-manager".to_owned(), "swarm-ca".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -236,7 +236,7 @@ fn what_a_request_asks_for_is_overridden() {
 fn unusable_requests_are_refused() {
     let ca = RootCa::generate().unwrap();
     let who = identity("node1", Role::Worker);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = CertificateParams::default()
         .serialize_request(&key)
         .unwrap();
@@ -275,7 +275,8 @@ fn unusable_requests_are_refused() {
 }
 
 fn csr_pem(der: &[u8]) -> Vec<u8> {
-    let csr = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap());
+    let csr = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let label = csr.unwrap().pem().unwrap();
     let (head, foot) = (label.lines().next().unwrap(), label.lines().last().unwrap());
     let body: String = der.chunks(48).map(|chunk| base64(chunk) + "\n").collect();
@@ -347,7 +348,7 @@ proptest! {
         with in any::<Vec<u8>>(),
     ) {
         static CA: LazyLock<(RootCa, Vec<u8>)> = LazyLock::new(|| {
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let csr = CertificateParams::default().serialize_request(&key).unwrap();
             (RootCa::generate().unwrap(), csr.der().to_vec())
         });

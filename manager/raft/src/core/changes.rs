@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{Answer, Core};
 use crate::{Error, member::MembershipChange};

@@ -2,7 +2,7 @@ use skep_proto::v1::{
     Annotations, IndexEntry, Node, NodeDescription, NodeRole, Resource, SelectBy, SelectByCustom,
     SelectBySlot, Service, TaskState, select_by::By,
 };
-use skep_store::{Object as _, Task};
+use skep_store::Task;
 
 use super::*;
 

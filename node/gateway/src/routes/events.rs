@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Uri, uri::PathAndQuery};
 use skep_client::{
     Error as ClientError,
-    events::{Events, Period},
+    events::{Events, Period, Timestamp},
 };
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -92,11 +92,14 @@ pub async fn stream(
 fn period(query: &Query) -> Result<Period, Error> {
     let read = |name: &str| match query.get(name) {
         "" => Ok(None),
-        text => time(text).map(Some).ok_or_else(|| {
-            Error::untyped(format!(
-                "strconv.ParseInt: parsing {text:?}: invalid syntax"
-            ))
-        }),
+        text => time(text)
+            .and_then(|it| Timestamp::from_nanosecond(it.as_nanosecond()).ok())
+            .map(Some)
+            .ok_or_else(|| {
+                Error::untyped(format!(
+                    "strconv.ParseInt: parsing {text:?}: invalid syntax"
+                ))
+            }),
     };
     let (since, until) = (read("since")?, read("until")?);
     if since.zip(until).is_some_and(|(since, until)| since > until) {

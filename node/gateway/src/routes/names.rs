@@ -1,6 +1,6 @@
 //! Names for services that have none.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const FIRST: [&str; 24] = [
     "amber", "brisk", "calm", "clear", "coral", "early", "fair", "fresh", "gentle", "golden",

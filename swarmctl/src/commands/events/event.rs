@@ -2,9 +2,8 @@
 
 use std::{collections::HashMap, fmt};
 
-use jiff::Timestamp;
 use serde_json::{Value, json};
-use skep_client::events;
+use skep_client::events::{self, Timestamp};
 use skep_model::{image::without_digest, task::short_name};
 use skep_proto::v1::{
     Annotations, NodeRole, TaskState, node_spec::Availability, node_status::State as NodeState,

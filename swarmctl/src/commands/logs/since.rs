@@ -39,7 +39,12 @@ fn local(text: &str) -> Option<Timestamp> {
         Some((_, hour)) if hour.len() == 2 => format!("{text}:00").parse::<DateTime>(),
         _ => text.parse(),
     };
-    Some(at.ok()?.to_zoned(TimeZone::system()).ok()?.timestamp())
+    Some(
+        at.ok()?
+            .to_zoned_datetime(TimeZone::system())
+            .ok()?
+            .timestamp(),
+    )
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::{cell::Cell, fs, os::unix::fs::MetadataExt as _, ptr, thread, time::Duration};
 
 use libc::{c_int, c_uint, clockid_t, epoll_event, timespec};
-use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 /// The value of all clocks at the start of a simulation.
 const START: Duration = Duration::from_secs(1_700_000_000);

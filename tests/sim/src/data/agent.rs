@@ -221,7 +221,7 @@ async fn assignments(link: &Link, session_id: &str) -> Result<(), Status> {
             };
             if action == AssignmentAction::Remove {
                 containers
-                    .entry(task.id.clone())
+                    .entry(task.id)
                     .and_modify(|container| container.is_assigned = false);
                 continue;
             }

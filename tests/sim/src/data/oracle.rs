@@ -145,8 +145,7 @@ impl Oracle {
             self.fail(ONE_MOMENT, format!("{name} finds {pair:?}"));
         }
         // A recovery point can return to this moment.
-        self.mixtures
-            .extend(Some(pair).filter(|_| pair[0] != pair[1]));
+        self.mixtures.extend((pair[0] != pair[1]).then_some(pair));
         for (volume, content) in found {
             if self.abandoned.contains(&(task.id.clone(), volume.clone())) {
                 continue;

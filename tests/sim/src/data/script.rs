@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use clap::ValueEnum as _;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -82,7 +82,7 @@ pub(super) fn draw(seed: u64) -> String {
     let disk_faults = Vec::from_iter(disk_faults.iter().map(String::as_str));
     let [safe, destructive, outages, disk_faults] =
         [SAFE_COMMANDS, DESTRUCTIVE_COMMANDS, OUTAGES, &disk_faults]
-            .map(|all| Vec::from_iter(all.choose_multiple(rng, all.len() / 2).copied()));
+            .map(|all| Vec::from_iter(all.sample(rng, all.len() / 2).copied()));
     let mut lines = vec![
         file(rng),
         "swarmctl deploy".to_owned(),

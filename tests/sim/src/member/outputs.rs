@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use rand::Rng;
+use rand::RngExt;
 use skep_proto::v1::InternalRaftRequest;
 use skep_raft::{
     Error,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rand::{Rng as _, seq::IteratorRandom as _};
+use rand::{RngExt as _, seq::IteratorRandom as _};
 use skep_orchestrator::schedules::store;
 use skep_proto::v1::{
     IpamConfig, IpamOptions, JobStatus, Network, Node, NodeDescription, Resources, Service,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 use skep_model::{
     labels::{CONCURRENCY, MISSED, SCHEDULE, TIME_ZONE},
     resource,

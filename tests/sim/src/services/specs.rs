@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skep_orchestrator::agents::Agents;
 use skep_proto::v1::{
     ContainerSpec, EndpointSpec, GlobalJob, GlobalService, NetworkAttachmentConfig, Placement,

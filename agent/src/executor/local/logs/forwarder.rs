@@ -197,7 +197,7 @@ fn message(
         Format::Syslog(..) if text.is_empty() => None,
         Format::Syslog(facility, header) => {
             let time = Timestamp::new(line.timestamp.seconds, line.timestamp.nanos).ok()?;
-            let time = time.to_zoned(TimeZone::system());
+            let time = time.to_zoned_datetime(TimeZone::system());
             // A line break in the tag would begin another message.
             let tag = destination.tag.replace(char::is_control, " ");
             let (priority, pid) = (facility * 8 + severity, std::process::id());

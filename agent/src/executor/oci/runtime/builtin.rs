@@ -17,19 +17,13 @@ use libcontainer::{
 };
 use oci_spec::runtime::{Capabilities, Spec};
 use rustix::{
-    fs::fstat,
     io::Errno,
     process::{Pid, Signal, WaitOptions, geteuid, set_parent_process_death_signal, waitpid},
-    stdio,
     thread::{CapabilitySet, CapabilitySets, set_capabilities},
 };
-use skep_proto::skep::TerminalSize;
 
 use super::{Container, ExecFiles, Runtime, init};
-use crate::executor::{
-    local::{cgroup::Cgroups, exec::resize, launcher},
-    oci::seccomp,
-};
+use crate::executor::{local::launcher, oci::seccomp};
 
 /// The largest text of an error in bytes.
 const MAX_ERROR: u64 = 1000;
@@ -99,7 +93,7 @@ impl<'a> Builtin<'a> {
             .with_process(Some(process))
             .build();
         self.remove_old_sockets();
-        let pid = pid.map_err(|error| causes(&error))?;
+        let (pid, _) = pid.map_err(|error| causes(&error))?;
         self.started()?;
         Pid::from_raw(pid.as_raw()).ok_or_else(|| {
             "the container runtime reported no process ID for the exec command".to_owned()
@@ -148,22 +142,12 @@ impl Runtime for Builtin<'_> {
         let built = tracing::subscriber::with_default(subscriber.finish(), || {
             builder.with_systemd(false).build()
         });
-        let state = built.map_err(|error| {
+        let (state, _) = built.map_err(|error| {
             let log = fs::read_to_string(&log).unwrap_or_default();
             let mut why = Vec::from_iter(log.lines().take(2)).join("; ");
             why.truncate(why.floor_char_boundary(MAX_ERROR as usize));
             if why.is_empty() { causes(&error) } else { why }
         })?;
-        // The library takes a limit of no swap for no limit.
-        let resources = spec.linux().as_ref().and_then(|it| it.resources().as_ref());
-        let memory = resources.and_then(|it| *it.memory());
-        let cgroups = Cgroups::of_host();
-        if cgroups.is_unified()
-            && memory.is_some_and(|it| it.swap().is_some() && it.swap() == it.limit())
-        {
-            let set = cgroups.forbid_swap(&self.container.id);
-            set.map_err(|error| format!("cannot limit swap: {error}"))?;
-        }
         let pid = state.pid().and_then(|pid| Pid::from_raw(pid.as_raw()));
         pid.ok_or_else(|| "the container has no process".to_owned())
     }
@@ -227,13 +211,6 @@ impl Entry {
             // The command of a health check must end with the process that waits for it.
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(|it| it.to_string())?;
         }
-        // The library ignores the size of a terminal.
-        if let Some(size) = spec.process().as_ref().and_then(|it| it.console_size()) {
-            let [rows, columns] =
-                [size.height(), size.width()].map(|it| it.try_into().unwrap_or(u32::MAX));
-            resize(stdio::stdin(), TerminalSize { rows, columns });
-        }
-        open_null().map_err(|error| format!("cannot open /dev/null: {error}"))?;
         if !geteuid().is_root() {
             // A command loses these by itself, but an init process would keep them.
             let none = CapabilitySet::empty();
@@ -258,16 +235,6 @@ impl Entry {
         }
         Err(failed(command.exec()))
     }
-}
-
-/// Makes the outputs writable that lead to `/dev/null`. The library opens them again, but only for reading.
-fn open_null() -> io::Result<()> {
-    let null = File::options().read(true).write(true).open("/dev/null")?;
-    if fstat(stdio::stdout())?.st_rdev == fstat(&null)?.st_rdev {
-        stdio::dup2_stdout(&null)?;
-        stdio::dup2_stderr(&null)?;
-    }
-    Ok(())
 }
 
 impl Executor for Entry {

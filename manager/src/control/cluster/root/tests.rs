@@ -8,7 +8,7 @@ use crate::control::testing::*;
 
 /// Creates a self-signed certificate and its key.
 fn root(lasts: time::Duration, change: fn(&mut rcgen::CertificateParams)) -> (String, String) {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params

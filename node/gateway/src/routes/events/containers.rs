@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use skep_client::events::Period;
+use skep_client::events::{self, Period};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::message::Message;
@@ -85,7 +85,9 @@ impl Watcher {
                 .since
                 .is_some_and(|since| nanos(it) >= since.as_nanosecond())
         });
-        let mut is_over = period.until.is_some_and(|it| it <= Timestamp::now());
+        let mut is_over = period
+            .until
+            .is_some_and(|it| it <= events::Timestamp::now());
         loop {
             events.retain(|it| {
                 it.passes(filters)
@@ -105,7 +107,9 @@ impl Watcher {
                 return;
             }
             sleep(PAUSE).await;
-            is_over = period.until.is_some_and(|it| it <= Timestamp::now());
+            is_over = period
+                .until
+                .is_some_and(|it| it <= events::Timestamp::now());
             events = self.look(node).await;
         }
     }
