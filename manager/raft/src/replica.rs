@@ -280,6 +280,7 @@ impl Replica {
         {
             self.incoming = Some((index, content?));
         }
+        self.renew_claim();
         self.finish_own_removal();
         Ok(())
     }

@@ -52,13 +52,14 @@ impl Replica {
         false
     }
 
+    /// Allows another claim once there is a leader. This follows each message, because a leader may last less than a tick.
+    pub(super) fn renew_claim(&mut self) {
+        self.engines.has_claimed &= self.node.raft.leader_id == INVALID_ID;
+    }
+
     /// Claims a transfer of leadership if the votes of engines are needed and most Skep managers agree.
     pub(super) fn ask_engines(&mut self) {
         let raft = &self.node.raft;
-        if raft.leader_id != INVALID_ID {
-            self.engines.has_claimed = false;
-            return;
-        }
         if self.engines.has_claimed || raft.state != StateRole::PreCandidate || !self.can_campaign()
         {
             return;

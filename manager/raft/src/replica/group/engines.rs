@@ -1,6 +1,7 @@
 //! Groups in which some members are Docker engines.
 
 use super::{Group, STEPS_PER_TICK};
+use crate::codec::{Message, MessageType};
 
 /// The number of ticks after which an engine that has lost its leader votes for others.
 const LEASE: u64 = 90;
@@ -87,6 +88,28 @@ fn a_dead_leader_is_replaced_without_waiting_for_engines() {
             group.write();
             group.settle();
         }
+    }
+}
+
+#[test]
+fn a_leader_that_is_deposed_within_one_tick_is_replaced_without_waiting_for_engines() {
+    for seed in 0..10 {
+        let mut group = Group::mixed(seed, 3, 2);
+        group.lead_by(1);
+        group.pass(50);
+        group.crash(1);
+        group.ticks_without(1);
+        // The rival has begun the next term too late for the engines, which now follow the winner.
+        let term = group.newest_term() + 1;
+        for (from, to) in [(2, 3), (3, 2)] {
+            let mut message = Message::default();
+            message.set_msg_type(MessageType::MsgAppendResponse);
+            (message.from, message.to, message.term) = (from, to, term);
+            group.network.push((group.now, message));
+        }
+        group.run_until("the winner is deposed", |group| group.leader().is_none());
+        let ticks = group.ticks_without(1);
+        assert!(ticks < SOON, "seed {seed}: {ticks} ticks");
     }
 }
 
