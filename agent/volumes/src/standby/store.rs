@@ -59,16 +59,33 @@ const MAX_POINT: u64 = 1 << 20;
 const BUFFER: usize = 128 << 10;
 
 /// Whether an error would come again however often a round is applied.
+///
+/// Any other kind may pass, such as a lack of space or of descriptors, a failing disk, and kinds that Rust adds later.
 fn is_damage(error: &io::Error) -> bool {
-    use ErrorKind::{OutOfMemory, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
-    // A lack of descriptors and a failing disk share a kind that has no name.
-    let unnamed = io::Error::from_raw_os_error(libc::EMFILE).kind();
-    ![
-        OutOfMemory,
-        QuotaExceeded,
-        ReadOnlyFilesystem,
-        StorageFull,
-        unnamed,
+    use ErrorKind::{
+        AlreadyExists, CrossesDevices, DirectoryNotEmpty, FileTooLarge, InvalidData,
+        InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound, Other,
+        PermissionDenied, TooManyLinks, UnexpectedEof, Unsupported,
+    };
+    // This kind has no stable name.
+    let link_loop = io::Error::from_raw_os_error(libc::ELOOP).kind();
+    [
+        AlreadyExists,
+        CrossesDevices,
+        DirectoryNotEmpty,
+        FileTooLarge,
+        InvalidData,
+        InvalidFilename,
+        InvalidInput,
+        IsADirectory,
+        NotADirectory,
+        NotFound,
+        Other,
+        PermissionDenied,
+        TooManyLinks,
+        UnexpectedEof,
+        Unsupported,
+        link_loop,
     ]
     .contains(&error.kind())
 }

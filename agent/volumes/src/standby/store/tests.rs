@@ -298,9 +298,15 @@ fn a_point_is_not_given_up_for_an_error_that_may_pass() {
         assert!(pair.store().begin("p2").is_err());
     });
     assert_eq!(pair.texts("p1"), ["first"; 2]);
-    let codes = [libc::EMFILE, libc::EIO, libc::ENOSPC, libc::ENOENT];
+    let codes = [
+        libc::EMFILE,
+        libc::EIO,
+        libc::ENOSPC,
+        libc::ENODEV,
+        libc::ENOENT,
+    ];
     let verdicts = codes.map(|code| is_damage(&io::Error::from_raw_os_error(code)));
-    assert_eq!(verdicts, [false, false, false, true]);
+    assert_eq!(verdicts, [false, false, false, false, true]);
 }
 
 #[test]
