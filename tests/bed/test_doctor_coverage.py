@@ -18,6 +18,7 @@ SOURCES = {
 EXCEPTIONS = {
     "the nodes run different versions": "test_upgrades.py has it, with earlier releases",
     "these services are not bound to their volumes": "test_upgrades.py has it, with earlier releases",
+    "the schedule of the job": "test_upgrades.py has it, with earlier releases",
     "cannot encrypt networks": "test_encryption.py has it, on a kernel with WireGuard",
     "would send no notifications to": "test_upgrades.py has it, with earlier releases",
     "no manager runs the proxy for HTTPS": "test_domains.py has it, with Traefik",

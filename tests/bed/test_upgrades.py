@@ -367,6 +367,23 @@ def test_a_manager_that_would_send_no_notifications_is_named(bed: Bed) -> None:
         cluster.manager.run(f"swarmctl notify add --kind json other {hooks.url('other')}")
 
 
+def test_a_schedule_that_a_release_has_misread_is_named_and_starts_no_run(bed: Bed) -> None:
+    cluster = Cluster(bed, "oci", size=1)
+    install(cluster.manager, FOURTH)
+    cluster.start()
+    job = f"--name bill --schedule '0 3 mon jan *' --image {PROBE_IMAGE} -- busybox true"
+    cluster.manager.run(f"swarmctl service create {job}")
+    upgrade(cluster.manager)
+    wait("the finding", lambda: cluster.findings("the schedule of the job bill cannot be read"))
+    with pytest.raises(ChildProcessError, match="unknown name"):
+        cluster.manager.run("swarmctl service run bill")
+    cluster.manager.run("swarmctl service ls; swarmctl service runs bill")
+    cluster.manager.run("swarmctl service update --schedule @yearly bill")
+    assert not cluster.findings("bill") and "bill." not in cluster.manager.run("swarmctl service ps bill")
+    cluster.manager.run("swarmctl service run bill")
+    assert "bill." in cluster.manager.run("swarmctl service ps bill")
+
+
 def test_the_logs_of_a_stack_include_those_of_older_nodes(bed: Bed) -> None:
     cluster = Cluster(bed, "oci", size=2)
     install(cluster.nodes[1], THIRD)

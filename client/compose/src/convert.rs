@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::{
     compose,
     labels::{self, Labels, SCHEDULE, STACK},
-    schedule::is_scheduled,
+    schedule::Schedule,
     service::{container, is_job},
     validate,
 };
@@ -227,10 +227,11 @@ impl<'a> Converter<'a> {
         }
         self.add_passwords(service, &mut spec)?;
         if is_job(&spec)
-            && !is_scheduled(&spec)
+            && Schedule::of(&spec).is_none()
             && let Some(mistake) = labels::warnings(&spec).find(|it| it.contains(SCHEDULE.name))
         {
-            return Err(service.problem(format!("the job `{name}` would run at once: {mistake}")));
+            let problem = format!("the job `{name}` would not run on its schedule: {mistake}");
+            return Err(service.problem(problem));
         }
         let whole = StackService {
             docker_spec: Some(docker_spec).filter(|it| *it != spec),

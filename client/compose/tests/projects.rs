@@ -190,13 +190,14 @@ fn an_anonymous_volume_gets_a_warning() {
 }
 
 #[test]
-fn a_job_with_a_misspelt_or_misplaced_schedule_does_not_run_at_once() {
+fn a_job_with_a_misspelt_misplaced_or_invalid_schedule_is_refused() {
     for lines in [
         "deploy: {mode: replicated-job, labels: {skep.shedule: '@daily'}}",
         "deploy: {mode: replicated-job}\n    labels: {skep.schedule: '@daily'}",
+        "deploy: {mode: replicated-job, labels: {skep.schedule: '0 3 mon * *'}}",
     ] {
         let error = stack(&service(lines), &[]).unwrap_err();
-        assert!(error.contains("would run at once"), "{error}");
+        assert!(error.contains("would not run on its schedule"), "{error}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Checks for jobs that fail, hang or do not start.
 
-use skep_model::labels::STOPPED;
+use skep_model::labels::{SCHEDULE, STOPPED};
 use skep_proto::{
     skep::{ScheduleRecord, job_run::State, skipped_run::Reason, stack_revision::Outcome},
     v1::{Service, Task, TaskState, service_spec::Mode},
@@ -42,6 +42,13 @@ pub(super) fn check(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<Dia
     }
     if STOPPED.get(&annotations.labels).is_some() {
         return None;
+    }
+    if let Some(why) = SCHEDULE.problem(&annotations.labels) {
+        let problem = format!("the schedule of the job {name} cannot be read: {why}");
+        let remedy = format!(
+            "correct the label {SCHEDULE} and deploy again, or run swarmctl service update --schedule SCHEDULE {name}"
+        );
+        return Some(found(problem, "The job gets no further runs.", remedy));
     }
     let iteration = job.job_status.and_then(|status| status.job_iteration);
     let mut tasks = tasks.to_vec();
@@ -184,6 +191,24 @@ mod tests {
                 "{states:?}: {found}"
             );
         }
+    }
+
+    #[test]
+    fn a_stored_schedule_that_cannot_be_read_is_reported() {
+        let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
+        let problem = |schedule: &str| {
+            let mut job = Service::default();
+            let labels = &mut job.spec_mut().annotations_mut().labels;
+            labels.insert(SCHEDULE.name.into(), schedule.into());
+            check(&facts, &job, &[]).map(|finding| finding.problem)
+        };
+        assert_eq!(problem("0 3 * * mon"), None);
+        // Version 0.2.0 took this for the first day of each month.
+        let problem = problem("0 3 mon * *").unwrap();
+        assert!(
+            problem.contains("'0 3 mon * *' is not a schedule"),
+            "{problem}"
+        );
     }
 
     #[test]

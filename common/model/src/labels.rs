@@ -90,6 +90,11 @@ impl<T: Value> Label<T> {
         T::parse(labels.get(self.name)?).ok()
     }
 
+    /// Returns why the value cannot be read. `None` if it can, or if the label is absent.
+    pub fn problem(&self, labels: &Labels) -> Option<String> {
+        T::parse(labels.get(self.name)?).err()
+    }
+
     /// Returns the value, or the default if the label is absent.
     ///
     /// # Errors

@@ -52,8 +52,10 @@ impl Schedule {
 }
 
 /// Whether the service is a job that runs on a schedule, instead of after each change of its spec.
+///
+/// Another version may have stored a schedule that is invalid for this one. Such a job counts too, and gets no runs.
 pub fn is_scheduled(spec: &ServiceSpec) -> bool {
-    is_job(spec) && SCHEDULE.get(&spec.annotations().labels).is_some()
+    is_job(spec) && spec.annotations().labels.contains_key(SCHEDULE.name)
 }
 
 /// Whether an update that has read the service at `version` has seen its current spec.

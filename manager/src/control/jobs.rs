@@ -1,6 +1,9 @@
 //! Runs a scheduled job at the request of a user.
 
-use skep_model::{labels::RESTORED, schedule::is_scheduled};
+use skep_model::{
+    labels::{RESTORED, SCHEDULE},
+    schedule::is_scheduled,
+};
 use skep_orchestrator::schedules;
 use skep_proto::{
     skep::{JobRun, RunJobRequest, RunJobResponse, jobs_server::Jobs},
@@ -31,6 +34,11 @@ fn run_in(tx: &mut Tx, request: &RunJobRequest) -> Result<JobRun, ApiError> {
     if !is_scheduled(service.spec()) {
         return refuse(format!(
             "service {name} has no schedule; `swarmctl service update --force {name}` runs its tasks again"
+        ));
+    }
+    if let Some(why) = SCHEDULE.problem(&service.spec().annotations().labels) {
+        return refuse(format!(
+            "correct the label {SCHEDULE} of the service {name} first: {why}"
         ));
     }
     let is_restored = |it: &Cluster| it.spec().annotations().labels.contains_key(RESTORED);

@@ -111,6 +111,7 @@ fn a_bad_schedule_is_refused_with_the_remedy() {
         ("61 * * * *", "minute (0-59)"),
         ("*/0 * * * *", "minute (0-59)"),
         ("0 0 * * someday", "unknown name"),
+        ("0 0 mon * *", "unknown name"),
         ("0 0 30 2 *", "no date matches"),
         (", * * * *", "each comma"),
         ("@reboot", "one of @hourly"),

@@ -333,6 +333,16 @@ fn a_global_run_waits_for_the_nodes_of_a_new_leader_but_not_for_later_ones() {
 }
 
 #[test]
+fn a_job_with_an_invalid_schedule_does_not_run_until_that_is_corrected() {
+    let mut world = cluster(job(tasks(1), &[(SCHEDULE.0, "0 3 mon * *")]));
+    until(&mut world, 1100);
+    assert_eq!(world.tasks().len(), 0);
+    deploy(&mut world, |spec| label(spec, &[SCHEDULE]));
+    until(&mut world, 1201);
+    assert_eq!(runs(&world), [(1200, State::Succeeded)]);
+}
+
+#[test]
 fn a_job_that_gets_a_schedule_while_it_runs_completes_all_its_tasks() {
     let mut world = cluster(job(tasks(3), &[]));
     world.until(|world| world.running().len() == 1);

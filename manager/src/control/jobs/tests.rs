@@ -154,6 +154,19 @@ async fn a_job_with_a_newer_record_can_be_changed_but_not_run() {
 }
 
 #[tokio::test]
+async fn a_job_whose_stored_schedule_is_invalid_is_not_run() {
+    let swarm = Swarm::new();
+    let id = create(&swarm).await;
+    let mut service = Service::clone(&swarm.stored::<Service>(&id).unwrap());
+    service.spec_mut().annotations = labelled("backup", SCHEDULE.name, "0 3 mon * *");
+    swarm.store.update(|tx| tx.update(service)).await.unwrap();
+    let (code, text) = refusal(run(&swarm, &id, true).await);
+    assert_eq!(code, Code::FailedPrecondition);
+    assert!(text.contains("correct the label skep.schedule"), "{text}");
+    assert_eq!(iteration(&swarm, &id), 0);
+}
+
+#[tokio::test]
 async fn a_run_does_not_fail_a_deploy_but_another_change_does() {
     let swarm = Swarm::new();
     let id = create(&swarm).await;
