@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,6 +28,18 @@ OFFERED = [
 ]
 # The offered crates export items of skep_keys and skep_model too.
 CRATES = {"skep_keys", "skep_model", *(path.split("::")[0] for path in OFFERED)}
+# Released items have types of these libraries, so programs depend on the same versions. Cargo.toml has these names.
+LIBRARIES = {
+    "bytes": "1",
+    "futures-util": "0.3",
+    "http": "1",
+    "jiff02": "0.2",
+    "prost": "0.14",
+    "prost-types": "0.14",
+    "tokio": "1",
+    "tokio-rustls": "0.26",
+    "tonic": "0.14",
+}
 # Programs cannot name these traits, and they differ between versions of Rust.
 COMPILER_TRAITS = {"StructuralPartialEq", "TrivialClone"}
 EXHAUSTIVE = "has exactly"
@@ -170,6 +183,15 @@ def violations(released: Facts, present: Facts) -> Iterator[str]:
             yield f"{path} is new, so it must be #[non_exhaustive] or move to an internal crate"
 
 
+def replaced_libraries(manifest: str) -> Iterator[str]:
+    dependencies = tomllib.loads(manifest)["workspace"]["dependencies"]
+    for name, released in LIBRARIES.items():
+        entry = dependencies.get(name, "")
+        version = entry if isinstance(entry, str) else entry["version"]
+        if not f"{version}.".startswith(f"{released}."):
+            yield f"released items have types of {name} {released}, but Cargo.toml asks for {version or 'none'}"
+
+
 def write_json(arguments: list[str], directory: Path) -> None:
     command = ["rustdoc", *arguments, "-Zunstable-options", "--output-format=json", "--cap-lints=allow"]
     subprocess.run([*command, f"--out-dir={directory}"], env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, check=True)
@@ -201,7 +223,7 @@ def main() -> None:
         RELEASED.write_text(
             "".join(SEPARATOR.join([path, *sorted(released[path])]) + "\n" for path in sorted(released))
         )
-    if found := list(violations(released, present)):
+    if found := [*violations(released, present), *replaced_libraries((ROOT / "Cargo.toml").read_text())]:
         sys.exit("\n".join([*found, "Keep released items as they are, and add new ones beside them."]))
     print(f"All {len(released)} released Rust items are compatible.")
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from rust_api import Facts, Interface, violations, write_json
+from rust_api import ROOT, Facts, Interface, replaced_libraries, violations, write_json
 
 RELEASE = """
 mod inner { #[derive(Clone)] pub struct Record { pub name: String, /*field*/ } }
@@ -57,3 +57,10 @@ def test_only_breaking_changes_fail(released: Facts, tmp_path: Path, old: str, n
     assert old in RELEASE
     found = violations(released, facts(RELEASE.replace(old, new), tmp_path))
     assert [line.split()[0] for line in found] == ([f"api::{broken}"] if broken else [])
+
+
+def test_a_library_of_the_released_items_keeps_its_version() -> None:
+    manifest = (ROOT / "Cargo.toml").read_text()
+    assert not list(replaced_libraries(manifest.replace('bytes = "1"', 'bytes = "1.12"')))
+    [found] = replaced_libraries(manifest.replace('tonic = { version = "0.14"', 'tonic = { version = "0.15"'))
+    assert "tonic 0.14" in found
