@@ -1,6 +1,7 @@
 //! Servers that `swarmctl cluster setup`, `upgrade`, `reboot` and `remove` change through ssh.
 
 mod checks;
+mod dialled;
 mod facts;
 mod method;
 pub(crate) mod order;
@@ -24,6 +25,7 @@ use crate::{
     output::{Format, Table},
 };
 pub(crate) use checks::Findings;
+pub(crate) use dialled::dialled;
 pub(crate) use facts::{Facts, Member, Trial};
 pub(crate) use method::Method;
 pub(crate) use programs::{NEEDRESTART, Supply, UNIT};

@@ -7,11 +7,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import lines_with, request
+from authority import Authority, start_names
+from bare import User
+from cluster import PROBE_IMAGE, lines_with, request
+from host import SYSTEM_PATH
 from orders import Orders
 from rented import Rented, RentedCluster
 from servers import REGISTRY, Bed
 from stacks import Shop
+from test_domains import SHOP_DOMAIN, Sites
 from waiting import DEADLINE, Load, wait
 
 # The test carries out the reboot. A real one needs the emulated machine.
@@ -115,3 +119,58 @@ def test_it_stops_at_a_failed_command_or_a_lost_server_and_continues_there(rente
     assert sorted(server.name for server in provider.rebooted) == [server.name for server in rented.servers]
     orders.wait_open(rented.servers)
     assert not orders.lost(rented.worker)
+
+
+@pytest.mark.slow
+def test_a_site_with_https_is_served_while_all_servers_reboot(bed: Bed) -> None:
+    sites = Sites(bed)
+    sites.ctl("service update --label-add skep.volumes.standby=1m shop_db")
+    wait("a recovery point", lambda: sites.ctl("volume snapshot shop_orders") is not None, pause=1)
+    provider, entrances = Provider(sites), itertools.cycle(sites.servers)
+    wait("the site", lambda: all(sites.call(SHOP_DOMAIN, "/orders", "honey", it) for it in sites.servers * 3), pause=1)
+
+    def visit() -> None:
+        server = next(entrances)
+        try:
+            with sites.connect(SHOP_DOMAIN, server, timeout=3) as connection:
+                connection.sendall(f"GET /health HTTP/1.0\r\nHost: {SHOP_DOMAIN}\r\n\r\n".encode())
+                assert b" 200 " in connection.recv(100)
+        except (OSError, AssertionError):
+            if server not in provider.rebooted[-1:]:
+                raise
+
+    with Load(provider.serve, visit, visit, pause=0.1):
+        report = reboot(sites)
+        assert report.endswith("exit 0"), report
+    assert len(provider.rebooted) == len(sites.servers)
+    assert len(sites.tasks("skep-https")) == len(sites.managers)
+    for server in sites.servers:
+        assert len(sites.call(SHOP_DOMAIN, "/orders", server=server)) >= 12
+    assert sites.authority.orders() == 1
+
+
+def test_the_plan_names_what_no_other_server_can_take_over(bed: Bed) -> None:
+    user = User(bed)
+    [server] = user.servers(1)
+    server.start("dockerd", f"env PATH={SYSTEM_PATH} dockerd --log-level warn --insecure-registry {REGISTRY}")
+    wait("the engine", lambda: server.run("docker version"))
+    user.swarmctl("cluster setup --no-trial node1")
+    start_names(bed, server.address)
+    user.swarmctl(f"https enable {Authority(bed).flags}")
+    user.swarmctl("network create --driver overlay front")
+    site = "--name site --network front --mount type=volume,source=files,target=/files"
+    labels = f"--label skep.domain={SHOP_DOMAIN} --label skep.domain.port=7000"
+    user.swarmctl(f"service create {site} {labels} {PROBE_IMAGE}")
+    user.machine.run(f"echo {server.address} {SHOP_DOMAIN} >>/etc/hosts")
+    server.run(f"docker run --detach --name mail --restart always --volume /etc:/host:ro {PROBE_IMAGE}")
+    server.run(f"docker run --detach --name notes --rm --volume /data {PROBE_IMAGE}")
+    assert lines_with(user.refused("cluster reboot"), "would delete the container notes", "stop the container")
+
+    server.run("kill -STOP $(pidof dockerd)")
+    assert "Docker does not list its containers" in user.refused("cluster reboot --dry-run")
+    server.run("kill -CONT $(pidof dockerd)")
+
+    server.run("docker rm --force notes")
+    [line] = lines_with(wait("the plan", lambda: user.swarmctl("cluster reboot --dry-run"), pause=1), "container")
+    assert f"{SHOP_DOMAIN} (its DNS records name no other server), container mail  " in line
+    assert "skep-https (the proxy of all domains)" in line

@@ -4,6 +4,7 @@
 # ends with a zero byte. No shell parses the arguments, and they appear on no command line.
 # An answer is a line with the exit code and the size of the output, and then the output.
 # shellcheck shell=bash
+# shellcheck disable=SC2337 # Only one subshell sets pipefail.
 
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 shopt -s inherit_errexit
@@ -339,6 +340,20 @@ step_command() {
     mkdir -p $work
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 bash -c "$1" >$work/output 2>&1 || code=$?
     [ $code = 0 ] || fail "it has exited with $code. The end of its output:"$'\n'"$(tail -n 20 $work/output)"
+}
+
+# Prints the running containers of Docker that are not Skep's, each with its volumes. This starts no stopped engine.
+step_containers() {
+    local label all own=''
+    has docker && grep -qsx dockerd /proc/[0-9]*/comm || return 0
+    all=$(timeout 20 docker ps --quiet)
+    for label in com.docker.swarm.task.id skep.adopted-project skep.volume-pin; do
+        own+=$(timeout 20 docker ps --quiet --filter label=$label)$'\n'
+    done
+    # xargs exits with 123 if a container has been removed in the meantime.
+    grep -vxF "$own" <<<"$all" | timeout 20 xargs --no-run-if-empty docker inspect --format \
+        '{{.Name}} restart={{.HostConfig.RestartPolicy.Name}} remove={{.HostConfig.AutoRemove}}{{range .Mounts}} {{.Name}}{{end}}' ||
+        [ $? = 123 ]
 }
 
 step_reboot() {

@@ -1,6 +1,8 @@
 //! `swarmctl cluster reboot`.
 
 mod applications;
+mod containers;
+mod domains;
 mod plan;
 mod progress;
 mod turn;
@@ -14,6 +16,7 @@ use skep_proto::v1::KeyRotation;
 
 use self::{
     applications::Applications,
+    domains::Records,
     progress::{Progress, Stage},
     turn::Turn,
 };
@@ -72,7 +75,7 @@ impl Reboot {
         let mut servers = servers::open(session, &hosts, &mut findings).await?;
         servers.sort_by_key(|server| plan::rank(&view, server.node_id()));
         let done = async {
-            check(session, &client, &view, &servers, &ignored, findings).await?;
+            check(session, &client, &view, &mut servers, &ignored, findings).await?;
             match self.dry_run {
                 true => print(session, &view, &servers, "would be rebooted"),
                 false => {
@@ -165,12 +168,12 @@ async fn check(
     session: &mut Session<'_>,
     client: &Client,
     view: &View,
-    servers: &[Server],
+    servers: &mut [Server],
     ignored: &[String],
     mut findings: Findings,
 ) -> Result<(), Error> {
     let own_boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    for server in servers {
+    for server in servers.iter() {
         order::check_member(&server.facts, view, &mut findings);
         if server.facts.machine == own_boot.trim() {
             findings.error(
@@ -184,14 +187,25 @@ async fn check(
     let applications = Applications::read(client, ignored).await?;
     let ids = Vec::from_iter(servers.iter().map(Server::node_id));
     plan::check(view, &ids, &applications, &mut findings);
+    let records = Records::look_up(&applications.services).await;
     let mut table = Table::new(["SERVER", "DOWN DURING ITS REBOOT", "PAUSES TO MOVE"]);
     for server in servers
-        .iter()
+        .iter_mut()
         .filter(|server| !progress::is_done(view, server.node_id()))
     {
         let id = server.node_id();
         let forecast = drain::forecast(client, lookup::node(client, id).await?).await?;
-        let effects = plan::effects(&applications, id, &forecast.tasks);
+        let mut effects = plan::effects(&applications, id, &forecast.tasks);
+        let mut addresses = server.facts.addresses.clone();
+        addresses.extend(servers::dialled(&server.ssh).await);
+        let domains = records.only_at(&addresses);
+        effects.down.extend(
+            domains.map(|domain| format!("{domain} (its DNS records name no other server)")),
+        );
+        let containers = containers::check(server, &mut findings).await;
+        effects
+            .down
+            .extend(containers.iter().map(ToString::to_string));
         let list = |names: Vec<String>| {
             if names.is_empty() {
                 "nothing".to_owned()

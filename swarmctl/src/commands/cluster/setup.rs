@@ -112,7 +112,7 @@ impl Setup {
         };
         let mut servers = servers::open(session, &self.servers, &mut findings).await?;
         for server in &mut servers {
-            server.facts.dialled = network::dialled(&server.ssh).await;
+            server.facts.dialled = servers::dialled(&server.ssh).await;
         }
         let done = async {
             let plan = self

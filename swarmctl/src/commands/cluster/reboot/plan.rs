@@ -1,6 +1,6 @@
 //! Decides whether a reboot may begin, in which order, and what it takes down. This module does no I/O.
 
-use skep_model::service::is_global;
+use skep_model::{https::PROXY, service::is_global};
 use skep_proto::{
     skep::{ServiceTaskForecast, task_forecast::Action},
     v1::{Service, Task, restart_policy::RestartCondition, update_config::UpdateOrder},
@@ -111,7 +111,9 @@ pub(super) fn effects(
         {
             effects.paused.push(name.clone());
         } else if moving == 0 || is_global(service.spec()) {
-            let note = if restarts(service) {
+            let note = if name == PROXY {
+                " (the proxy of all domains)"
+            } else if restarts(service) {
                 ""
             } else {
                 " (its restart policy keeps it down)"
