@@ -11,10 +11,12 @@ BUS = """<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_so
 
 
 def install(server: Server) -> None:
-    """Adds the packages to the files of a server, until its next boot."""
+    """Adds the packages to the files of a server, until its next boot. Only /usr/local stays writable in /usr."""
     assert PACKAGES.exists(), "run .ci/install/bed first"
     server.run(f"""
+        mkdir /run/local; mount --bind /usr/local /run/local
         mount -t overlay -o 'lowerdir={PACKAGES}/usr:/usr' overlay /usr
+        mount --bind /run/local /usr/local
         for directory in /dev/shm /var/log; do mount -t tmpfs tmpfs $directory; done
         cp -a '{PACKAGES}/etc/.' /etc
         cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf /etc/ufw

@@ -3,12 +3,14 @@
 import json
 from functools import partial
 
+import firewalls
 import pytest
 from authority import CERTIFICATE, Authority, point, start_names
 from bare import Bare, User
 from cluster import PROBE_IMAGE, lines_with, request
 from host import SYSTEM_PATH, Host
 from providers import NAMED_REGISTRY, add_private_network, put_behind_nat, remove_ipv4, rename
+from registry import HERE
 from servers import OUTSIDE, REGISTRY, SWITCH6, Bed
 from stacks import Shop
 from waiting import DEADLINE, wait
@@ -125,6 +127,26 @@ def test_the_three_commands_of_the_readme_give_a_site_with_https(user: User, pro
         visit = f"curl -fsS --cacert /run/root.pem --resolve '{domain}:443:{address}' https://{domain}/orders"
         wait(f"the site at {address}", partial(laptop.run, visit), pause=1)
     wait("no findings", lambda: user.swarmctl("doctor"), pause=1)
+
+
+@pytest.mark.slow
+def test_the_commands_of_the_manual_open_the_default_firewalls_of_rocky_and_ubuntu(user: User) -> None:
+    servers = rocky, ubuntu = user.servers(2)
+    for server in servers:
+        firewalls.install(server)
+    firewalls.start_firewalld(rocky)
+    ubuntu.run("ufw allow 22/tcp; ufw --force enable")
+    errors = user.refused(f"{SETUP} --managers 2 node1 node2")
+    for server in servers:
+        assert lines_with(errors, f"4242/tcp of {server.address}", "open it in the firewalls")
+
+    manual = (HERE.parent.parent / "docs/networks.md").read_text().splitlines()
+    for server, peer, command in (rocky, ubuntu, "firewall-cmd --"), (ubuntu, rocky, "ufw allow "):
+        server.run("\n".join([f"peer={peer.address}", *(line for line in manual if line.startswith(command))]))
+    assert "4790/udp" not in user.swarmctl(f"{SETUP} --managers 2 node1 node2 2>&1")
+    open_shop(user, [server.address for server in servers])
+    assert not {finding["check"] for finding in findings(user)} & {"network", "nodes", "ports"}
+    assert not any(user.machine.reaches(server.address, 4242) for server in servers)
 
 
 def test_a_repeated_setup_repairs_a_manager_with_a_new_address(user: User) -> None:
