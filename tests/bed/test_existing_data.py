@@ -179,6 +179,9 @@ def test_no_task_starts_beside_docker_compose(cluster: Cluster, stack: Stack, in
     stack.ctl("deploy")
 
     stack.stop()
+    # Compose would take the engine's copy of the overlay network for its own, just before the node removes it.
+    network = f"{stack.name}_default"
+    wait(f"the removal of {network}", lambda: network not in [it["Name"] for it in node.api("networks", ENGINE)])
     node.run(f"{compose} up --detach")
     stack.start_in_vain(container)
     node.run(f"{compose} down")
