@@ -818,6 +818,14 @@ fn managers_that_run_are_not_to_be_started() {
         }];
     };
     assert!(!found(refused).remedy.contains("systemctl start"));
+    assert!(!found(refused).remedy.contains("cluster unlock"));
+    let locked = |facts: &mut Facts| {
+        refused(facts);
+        let settings = &mut facts.cluster.spec_mut().encryption_config;
+        settings.get_or_insert_default().auto_lock_managers = true;
+    };
+    let remedy = found(locked).remedy;
+    assert!(remedy.contains("on host-2: swarmctl cluster unlock"));
     let expired = |facts: &mut Facts| {
         refused(facts);
         (
