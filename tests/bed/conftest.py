@@ -61,6 +61,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if call.excinfo and Bed.running:
         bed = Bed.running[-1]
         item.add_report_section(call.when, "log", bed.logs("node*/*.log"))
+        item.add_report_section(call.when, "consoles", bed.logs("switch/*-console.log"))
         for manager in (it for it in bed.servers if it.name == "node1"):
             item.add_report_section(call.when, "tasks", manager.run(TASKS, check=False))
 

@@ -21,10 +21,15 @@ MACHINES = {
 }
 CONSOLES = {"amd64": "ttyS0", "arm64": "ttyAMA0"}
 KERNEL = "root=/dev/nvme0n1 rootwait rw quiet net.ifnames=0 norandmaps tsc=reliable mitigations=off init_on_alloc=0"
+# Copies the journal to the console. A failed test prints the console, even if ssh cannot reach the server.
+JOURNAL = "systemd.journald.forward_to_console=1"
 
 
 class Emulated:
-    """A server with 1 GB on the switch of the bed. The user logs in as root, with the name of its system."""
+    """A server with 1 GB on the switch of the bed. The user logs in as root, with the name of its system.
+
+    It has one CPU. With two, QEMU 7.2 can run stale code while the kernel patches itself, and the kernel panics.
+    """
 
     def __init__(self, user: User, system: str, architecture: str, options: str = "") -> None:
         self.user, self.name, self.architecture, self.files = user, system, architecture, SYSTEMS / system
@@ -36,9 +41,9 @@ class Emulated:
             host.run(f"ip address replace {NETWORK}.{host.number}/24 dev eth0")
         switch.run(f"ip tuntap add {system} mode tap; ip link set {system} up master eth0")
         switch.start(
-            system,
-            f"env TMPDIR={user.bed.directory} {MACHINES[architecture]} -nodefaults -display none -serial stdio -m 1G -smp 2"
-            f" -kernel {self.files}/kernel -append '{KERNEL} console={CONSOLES[architecture]} {options}'"
+            f"{system}-console",
+            f"env TMPDIR={user.bed.directory} {MACHINES[architecture]} -nodefaults -display none -serial stdio -m 1G"
+            f" -kernel {self.files}/kernel -append '{KERNEL} {JOURNAL} console={CONSOLES[architecture]} {options}'"
             f" -drive file={self.files}/disk,format=raw,snapshot=on,if=none,id=disk -device nvme,drive=disk,serial=disk"
             f" -netdev tap,id=tap,ifname={system},script=no,downscript=no"
             f" -device virtio-net-pci,netdev=tap,romfile=,mac=02:00:00:00:02:{number:02x}",
