@@ -79,6 +79,7 @@ pub(super) async fn create(
     request: CreateServiceRequest,
 ) -> Result<Response<CreateServiceResponse>, ApiError> {
     let spec = accept(request.spec)?;
+    ports::await_release(&control.store, &spec, None).await;
     let service = control.store.update(|tx| create_in(tx, spec)).await?;
     let answer = CreateServiceResponse {
         service: Some(Service::clone(&service)),
@@ -259,6 +260,7 @@ pub(super) async fn update(
     request: UpdateServiceRequest,
 ) -> Result<Response<UpdateServiceResponse>, ApiError> {
     let update = accept_update(request)?;
+    ports::await_release(&control.store, &update.spec, Some(&update.service_id)).await;
     let service = control.store.update(|tx| update_in(tx, update)).await?;
     let answer = UpdateServiceResponse {
         service: Some(Service::clone(&service)),

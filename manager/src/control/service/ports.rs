@@ -1,16 +1,58 @@
 //! Conflicts with the published ports of other services.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use skep_model::reason::Notice;
 use skep_orchestrator::networks::is_ingress;
 use skep_proto::v1::{Network, PortConfig, Service, ServiceSpec, port_config::PublishMode};
-use skep_store::{By, Tx};
+use skep_store::{By, Kind, Route, Store, Tx};
+use tokio::time::timeout;
 
 use crate::control::ApiError;
 
 /// A port number and a protocol.
 type Port = (u32, i32);
+
+/// The time that the allocator gets to free a port. It needs one commit, unless it cannot allocate that service.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Waits until the allocator has freed the ports of `spec` that a service other than `own` has just given up.
+///
+/// Without this, [`check`] would by chance refuse a client that moves a port with two calls in a row.
+pub async fn await_release(store: &Store, spec: &ServiceSpec, own: Option<&str>) {
+    let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let wanted = BTreeSet::from_iter(ports.filter(|port| port.published_port != 0).map(number));
+    let is_unchanged = || {
+        let snapshot = store.snapshot();
+        let stored = own.and_then(|id| snapshot.get::<Service>(id));
+        stored.is_some_and(|stored| stored.spec().endpoint == spec.endpoint)
+    };
+    if wanted.is_empty() || is_unchanged() {
+        return;
+    }
+    let is_held = || {
+        let snapshot = store.snapshot();
+        let mut services = snapshot.all::<Service>();
+        services.any(|service| own != Some(&service.id) && may_release(service, &wanted))
+    };
+    let (_, mut changes) = store.watch([Route::Kind(Kind::Service)]);
+    let released = async {
+        while is_held() {
+            changes.next().await;
+        }
+    };
+    // After the timeout, the check names the service that has the port.
+    let _ = timeout(RELEASE_TIMEOUT, released).await;
+}
+
+/// Whether a service has one of these ports from an older spec.
+fn may_release(service: &Service, wanted: &BTreeSet<Port>) -> bool {
+    service.endpoint.as_ref().is_some_and(|allocated| {
+        let mut ports = allocated.ports.iter();
+        ports.any(|port| wanted.contains(&number(port)))
+            && allocated.spec != service.spec().endpoint
+    })
+}
 
 /// Fails if a service other than `own` uses a published port of `spec`, or if there is no ingress network for it.
 ///

@@ -623,3 +623,74 @@ fn a_return_to_an_older_version_of_a_secret_says_what_the_stack_file_needs() {
     assert_eq!(warnings("shop_pw-v9", "shop_pw-v10"), "");
     assert_eq!(warnings("shop_pw-v2", "other"), "");
 }
+
+fn publishing(name: &str, published_port: u32) -> ServiceSpec {
+    let mut spec = service_spec(name);
+    spec.endpoint.get_or_insert_default().ports = vec![PortConfig {
+        target_port: 80,
+        published_port,
+        ..Default::default()
+    }];
+    spec
+}
+
+/// Stores the ports of a service as the allocator does.
+async fn allocate(swarm: &Swarm, id: &str) -> Service {
+    let mut service = Service::clone(&swarm.stored::<Service>(id).unwrap());
+    let spec = service.spec().endpoint.clone();
+    service.endpoint = Some(Endpoint {
+        ports: spec.clone().unwrap_or_default().ports,
+        spec,
+        ..Default::default()
+    });
+    Service::clone(&swarm.store.update(|tx| tx.update(service)).await.unwrap())
+}
+
+/// Returns a cluster, and the ID of a service whose port 443 is no longer in its spec, but still allocated.
+async fn releasing_a_port() -> (Swarm, String) {
+    let (swarm, mut ingress) = (Swarm::new(), Network::default());
+    ingress.id = "ingress".into();
+    ingress.spec_mut().ingress = true;
+    ingress.spec_mut().annotations = named("ingress");
+    swarm.put(ingress).await;
+    let id = create(&swarm, publishing("old", 443)).await.id;
+    let release = update(&allocate(&swarm, &id).await, |spec| spec.endpoint = None);
+    reply(swarm.control.update_service(ask(release)).await);
+    (swarm, id)
+}
+
+async fn allocate_later(swarm: &Swarm, id: &str) {
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    allocate(swarm, id).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_port_can_be_taken_at_once() {
+    let (swarm, old) = releasing_a_port().await;
+    tokio::join!(
+        create(&swarm, publishing("new", 443)),
+        allocate_later(&swarm, &old)
+    );
+
+    let (swarm, old) = releasing_a_port().await;
+    let new = create(&swarm, publishing("new", 80)).await;
+    let take = update(&new, |spec| *spec = publishing("new", 443));
+    let (updated, ()) = tokio::join!(
+        swarm.control.update_service(ask(take)),
+        allocate_later(&swarm, &old)
+    );
+    reply(updated);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_port_that_stays_allocated_is_refused_and_delays_no_other_port() {
+    let (swarm, _) = releasing_a_port().await;
+    let start = tokio::time::Instant::now();
+    create(&swarm, publishing("other", 80)).await;
+    assert!(start.elapsed().is_zero());
+    let spec = Some(publishing("new", 443));
+    let request = ask(CreateServiceRequest { spec });
+    let (code, text) = refusal(swarm.control.create_service(request).await);
+    assert_eq!(code, Code::InvalidArgument);
+    assert!(text.contains("already in use by service 'old'"), "{text}");
+}
