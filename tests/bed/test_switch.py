@@ -97,7 +97,7 @@ def test_the_certificates_are_ordered_before_port_443_moves(bed: Bed, old: str) 
             node.run(f"sed -i '/listen 80/d' /run/old.conf; {COMMAND} -s reload")
             wait("the second step", lambda: "uses port 443." in node.path("/run/switch.log").read_text())
             node.run(f"{COMMAND} -s stop")
-        switch.result()
+        assert not switch.exception(), node.path("/run/switch.log").read_text()
         load.advance(10)
     print(f"requests have failed for {visitor.lost:.1f} s")
     assert (visitor.name, authority.orders()) == ("new", 1)
@@ -117,4 +117,20 @@ def test_a_failed_switch_gives_the_ports_back(bed: Bed) -> None:
     with pytest.raises(ChildProcessError, match="edge_nginx has port 80 and 443 again"):
         proxy.manager.run("swarmctl https switch --force 2>&1", seconds=180)
     wait("the next task", lambda: proxy.tasks("edge_nginx")[0].id != old.id)
+    assert wait("the old site", lambda: proxy.ask("shop").facts) == {"name": "old"}
+
+
+@pytest.mark.parametrize("action", ["pause", pytest.param("rollback", marks=pytest.mark.slow)])
+def test_the_ports_go_back_if_the_new_task_of_the_proxy_fails(bed: Bed, action: str) -> None:
+    proxy = Proxy(bed).start()
+    write_old_files(proxy.manager)
+    deploy_old_proxy(proxy, ports=["80:80", "443:443"])
+    proxy.ctl(f"https enable --no-acme --image {IMAGE}")
+    proxy.manager.run("mkdir /run/gone")
+    mount = "--mount-add type=bind,source=/run/gone,target=/gone"
+    # A paused update keeps the ports in the spec of the proxy, like an update that exceeds the timeout.
+    proxy.ctl(f"service update --quiet --update-failure-action {action} {mount} skep-https")
+    proxy.manager.run("rmdir /run/gone")
+    with pytest.raises(ChildProcessError, match="edge_nginx has port 80 and 443 again"):
+        proxy.manager.run("swarmctl https switch --force 2>&1", seconds=180)
     assert wait("the old site", lambda: proxy.ask("shop").facts) == {"name": "old"}

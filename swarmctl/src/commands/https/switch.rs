@@ -239,16 +239,36 @@ async fn take(session: &mut Session<'_>, client: &Client, numbers: &[u32]) -> Re
         QUIET.wait(session, client, &updated, false).await
     };
     let result = moved.await;
-    for (old, service) in owners.iter().zip(changed).filter(|_| result.is_err()) {
+    // After Ctrl-C, the managers complete the update of the proxy.
+    if matches!(result, Ok(()) | Err(Error::Interrupted)) {
+        return result;
+    }
+    for (old, service) in owners.iter().zip(changed) {
         let name = &old.spec().annotations().name;
         session.print_warnings(&[
-            match update(client, service, |spec| spec.clone_from(old.spec())).await {
-                Ok(_) => format!("{name} has port {list} again"),
+            match Box::pin(give_back(client, service, old.spec(), numbers)).await {
+                Ok(()) => format!("{name} has port {list} again"),
                 Err(error) => format!("cannot give port {list} back to {name}: {error}"),
             },
         ])?;
     }
     result
+}
+
+/// Restores the spec that a service had before its ports went to the proxy.
+async fn give_back(
+    client: &Client,
+    service: Service,
+    old: &ServiceSpec,
+    numbers: &[u32],
+) -> Result<(), Error> {
+    // The proxy still has the ports if its update has paused or exceeded the timeout.
+    let proxy = find_proxy(client).await?;
+    if publishes(&proxy, numbers) {
+        update(client, proxy, |spec| release(spec, numbers)).await?;
+    }
+    update(client, service, |spec| spec.clone_from(old)).await?;
+    Ok(())
 }
 
 /// With `asks`, the user must free the ports. Otherwise the old task of a service is about to stop.
