@@ -354,6 +354,21 @@ def test_nothing_changes_if_the_cluster_has_conflicts(project: Project) -> None:
     assert not project.versions() and "conflicts_" not in project.cluster.docker("network ls")
 
 
+def test_a_port_goes_from_one_service_to_another_in_one_move(project: Project) -> None:
+    def deploy(owner: str, version: int) -> None:
+        settings = {name: f"environment: [V={version}], stop_grace_period: 0s" for name in "ab"}
+        settings[owner] += ", ports: [8109:7000]"
+        services = ", ".join(f"{name}: {{image: IMAGE, deploy: *quick, {settings[name]}}}" for name in settings)
+        project.compose(f"services: {{{services}}}")
+        project.run("deploy")
+        stored = project.objects("services")
+        assert [name for name in stored if stored[name]["Endpoint"].get("Ports")] == [f"move_{owner}"]
+        wait("the port", lambda: project.cluster.client.reaches(project.cluster.manager.address, 8109))
+
+    for version, owner in enumerate("bab"):
+        deploy(owner, version)
+
+
 def test_two_deploys_do_not_interleave_and_a_stopped_one_loses_its_lock(project: Project) -> None:
     file = """
         services:

@@ -33,6 +33,7 @@ mod plan;
 pub mod planned_volumes;
 pub mod planner;
 pub mod points;
+mod port_moves;
 mod power;
 pub mod preflight;
 pub mod processors;

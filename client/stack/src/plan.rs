@@ -22,7 +22,7 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, compare, ownership, replication, routes,
+    Error, compare, ownership, port_moves, replication, routes,
     rules::{self, Extras, Home},
     standby_label,
     state::{State, forget_login},
@@ -200,6 +200,7 @@ impl Plan {
                 .extend(routes::check(state, &plan.steps, &left, &plan.removed).warnings);
         }
         errors.append(&mut conflicts);
+        errors.extend(port_moves::order(&mut plan.steps));
         errors.sort();
         errors.dedup();
         if errors.is_empty() {

@@ -88,3 +88,55 @@ fn an_unchanged_service_waits_for_nothing() {
             .all(|step| Stages::new(&plan, []).is_due(step))
     );
 }
+
+/// Plans the change from two services with the settings `old` to the settings `new`.
+fn change(old: [&str; 2], new: [&str; 2]) -> Result<Plan, Error> {
+    let file = |[app, web]: [&str; 2]| {
+        format!("services: {{app: {{image: a, {app}}}, web: {{image: w, {web}}}}}")
+    };
+    Cluster::after(&[&file(old)]).plan(&file(new), Choices::default())
+}
+
+#[test]
+fn a_service_takes_a_port_after_the_update_of_the_service_that_has_it() {
+    let (mesh, udp) = ("ports: ['80:80']", "ports: ['80:80/udp']");
+    let host = "ports: [{target: 80, published: 80, mode: host}]";
+    for (old, new, waits) in [
+        (mesh, mesh, true),
+        (mesh, host, true),
+        (host, mesh, true),
+        (host, host, false),
+        (mesh, udp, false),
+    ] {
+        let plan = change(["", old], [new, ""]).unwrap();
+        let [app, web] = &plan.steps[..] else {
+            panic!("{plan:?}")
+        };
+        assert!(Stages::new(&plan, []).is_due(web));
+        let found = stages().map(|progress| {
+            let begun = Begun {
+                step: web,
+                progress: &progress,
+                is_done: false,
+            };
+            Stages::new(&plan, [begun]).is_due(app)
+        });
+        assert_eq!(found, [!waits, !waits, !waits, true], "{old} to {new}");
+    }
+}
+
+#[test]
+fn a_move_of_a_port_that_has_no_order_is_refused() {
+    let (http, https) = ("ports: ['80:80']", "ports: ['443:443']");
+    let swap = change([https, http], [http, https]).unwrap_err();
+    assert!(swap.to_string().contains("Nothing was changed"), "{swap}");
+    let dependent = change(["", http], [http, "depends_on: [app]"]).unwrap_err();
+    assert_eq!(
+        dependent.to_string(),
+        "shop_app takes the port 80 from shop_web, but shop_web must wait for shop_app; deploy once without that port, \
+         and then add it
+Nothing was changed."
+    );
+    let plan = change(["", http], [&format!("{http}, depends_on: [web]"), ""]).unwrap();
+    assert_eq!(plan.steps[0].dependencies.len(), 1);
+}
