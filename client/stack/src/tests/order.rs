@@ -140,3 +140,23 @@ Nothing was changed."
     let plan = change(["", http], [&format!("{http}, depends_on: [web]"), ""]).unwrap();
     assert_eq!(plan.steps[0].dependencies.len(), 1);
 }
+
+#[test]
+fn the_remedy_for_a_swap_of_ports_works() {
+    let (http, https) = ("ports: ['80:80']", "ports: ['443:443']");
+    let refusal = change([https, http], [http, https])
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refusal.starts_with("shop_web takes the port 443"),
+        "{refusal}"
+    );
+    let first = change([https, http], [http, ""]).unwrap();
+    let due = first
+        .steps
+        .iter()
+        .map(|step| Stages::new(&first, []).is_due(step));
+    assert_eq!(Vec::from_iter(due), [false, true]);
+    let second = change([http, ""], [http, https]).unwrap();
+    assert!(second.steps.iter().all(|step| step.dependencies.is_empty()));
+}
