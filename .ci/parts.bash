@@ -125,7 +125,7 @@ part_engine-networks() {
 # The slow end-to-end tests by subject. The part `faults` has those of all other modules.
 compose_tests=(test_{apps,compose,daily,programs}.py)
 https_tests=(test_{checks,domain_certificates,domains,https,protected_sites,switch,tour}.py)
-data_tests=(test_{data,data_walk,restic,standby_faults}.py)
+data_tests=(test_{data,data_walk,dumps,restic,standby_faults}.py)
 slow() {
     build_optimised
     end_to_end target/release -m slow "$@"

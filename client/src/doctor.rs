@@ -7,6 +7,7 @@ mod access;
 mod addresses;
 mod advice;
 mod affected;
+mod backups;
 mod causes;
 mod clocks;
 mod copies;
@@ -112,6 +113,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     sockets::check(facts, &mut findings);
     volumes::check(facts, &mut findings);
     copies::check(facts, &mut findings);
+    backups::check(facts, &mut findings);
     findings.extend(disks::check(&facts.account, &facts.services));
     images::check(facts, &mut findings);
     machine::check(facts, &mut findings);

@@ -7,6 +7,7 @@ mod inventory;
 mod lifecycle;
 mod moving;
 mod operation;
+mod restoring;
 pub(crate) mod standbys;
 mod unwritten;
 
@@ -22,8 +23,9 @@ use skep_proto::skep::{
     RemoveLocalVolumeRequest, UseLocalVolumeRequest, local_volumes_server::LocalVolumes,
 };
 use skep_proto_internal::inventory::{
-    CopyVolumesRequest, CopyVolumesResponse, GetInventoryRequest, Inventory, InventoryDepth,
-    RemovePointRequest, RemovePointResponse, volume_copies_server::VolumeCopies,
+    CopyVolumesRequest, CopyVolumesResponse, ExportVolumesRequest, ExportVolumesResponse,
+    GetInventoryRequest, Inventory, InventoryDepth, RemovePointRequest, RemovePointResponse,
+    RestoreVolumesRequest, RestoreVolumesResponse, volume_copies_server::VolumeCopies,
 };
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -171,6 +173,39 @@ impl LocalVolumes for CommandBroker {
 
 #[async_trait]
 impl VolumeCopies for CommandBroker {
+    type ExportVolumesStream = Messages<ExportVolumesResponse>;
+
+    async fn export_volumes(
+        &self,
+        request: Request<ExportVolumesRequest>,
+    ) -> Result<Response<Self::ExportVolumesStream>, Status> {
+        let request = request.into_inner();
+        if request.names.is_empty() || request.names.len() > MAX_NAMES {
+            return Err(Status::invalid_argument(format!(
+                "name 1 to {MAX_NAMES} volumes"
+            )));
+        }
+        request
+            .names
+            .iter()
+            .try_for_each(|name| check_recorded(name))?;
+        exports::start(self.term()?, request).map(Response::new)
+    }
+
+    async fn restore_volumes(
+        &self,
+        request: Request<RestoreVolumesRequest>,
+    ) -> Result<Response<RestoreVolumesResponse>, Status> {
+        let term = self.term()?;
+        // This runs apart from the call, so that a client that leaves does not stop it between two directories.
+        let work =
+            tokio::spawn(async move { restoring::restore(&term, request.into_inner()).await });
+        let kept = work
+            .await
+            .map_err(|error| Status::internal(error.to_string()))??;
+        Ok(Response::new(RestoreVolumesResponse { kept }))
+    }
+
     async fn copy_volumes(
         &self,
         request: Request<CopyVolumesRequest>,

@@ -30,6 +30,7 @@ use crate::{
         network::NetworkCommand,
         node::NodeCommand,
         notify::NotifyCommand,
+        restore::Restore,
         secret::SecretCommand,
         service::ServiceCommand,
         stack::{Deploy, Run, StackCommand},
@@ -170,6 +171,8 @@ pub(crate) enum Command {
     /// Manage the cluster: tokens, certificates, managers, settings
     #[command(subcommand, arg_required_else_help = true, visible_alias = "swarm")]
     Cluster(ClusterCommand),
+    /// Restore a stack, a volume or a file from a backup
+    Restore(Restore),
     /// Run a command in a running task
     Exec(Exec),
     /// Run a one-off command in a new task of a service

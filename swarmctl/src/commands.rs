@@ -9,6 +9,7 @@ pub(crate) mod docker;
 pub(crate) mod doctor;
 pub(crate) mod documents;
 mod drain;
+mod dumps;
 pub(crate) mod env;
 pub(crate) mod events;
 mod git;
@@ -25,6 +26,7 @@ pub(crate) mod notify;
 mod payload;
 mod project;
 mod quorum;
+pub(crate) mod restore;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod session;
@@ -75,6 +77,7 @@ pub(crate) async fn run(cli: Cli, io: &mut Io) -> Result<(), Error> {
         Command::Docker(command) => Box::pin(command.run(&mut session)).await,
         Command::Events(command) => Box::pin(command.run(&mut session)).await,
         Command::Volume(command) => command.run(&mut session).await,
+        Command::Restore(command) => Box::pin(command.run(&mut session)).await,
         Command::Task(command) => command.run(&mut session).await,
         Command::Secret(command) => command.run(&mut session).await,
         Command::Config(command) => command.run(&mut session).await,

@@ -70,6 +70,9 @@ pub enum Error {
     /// The run of a job that this command waits for has not succeeded.
     #[error("{0}")]
     Run(String),
+    /// An archive cannot be restored.
+    #[error("{0}")]
+    Restore(String),
     /// Another client changed the root CA during the rotation that this command waits for.
     #[error("the root CA was changed again, or the rotation was aborted, by somebody else")]
     RotationReplaced,
@@ -159,6 +162,7 @@ impl Error {
             | Self::Stack(_)
             | Self::Image(_)
             | Self::Https(_)
+            | Self::Restore(_)
             | Self::Servers(_)
             | Self::Json(_)
             | Self::Output(_)

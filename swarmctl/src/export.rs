@@ -1,28 +1,45 @@
 //! The file of `swarmctl cluster export`: a tar archive that is written and read in one pass.
 //!
 //! ```text
-//! skep-export.json/N    the version, the ID of the cluster, and the key of its backup
-//! cluster.backup/N      the state of the cluster
-//! blobs/DIGEST/N        the parts of pushed images
-//! volumes/NAME.tar/N    the archives of volumes
-//! complete/N            the end
+//! skep-export.json/N        the version, the ID of the cluster, and the key of its backup
+//! cluster.backup/N          the state of the cluster
+//! blobs/DIGEST/N            the parts of pushed images
+//! dumps/SERVICE/N           the output of a dump command
+//! checksums/SERVICE/N       its digest, unless the command has failed
+//! volumes/NAME.tar/N        the archives of volumes
+//! directories/PATH.tar/N    the archives of host directories
+//! complete/N                the end
 //! ```
 //!
 //! A tar header needs the size of its file, so each item is a directory with numbered parts. `tar -xO` joins them.
 
 use std::{
     collections::BTreeSet,
+    fs::File,
     io::{self, Read, Write},
+    path::Path,
 };
 
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use serde::{Deserialize, Serialize};
+use skep_model::volume::directory::is_directory;
 use tokio::sync::mpsc;
+use tonic::Status;
 
-use crate::Error;
+use crate::{Error, Io};
 
 /// The largest part in bytes.
 const PART: usize = 8 << 20;
-pub(crate) const VERSION: u32 = 1;
+/// The largest number of bytes in a request.
+const CHUNK: usize = 256 << 10;
+
+/// The version of an archive with dumps or host directories.
+pub(crate) const VERSION: u32 = 2;
+/// The version of any other archive, which earlier releases can restore.
+pub(crate) const VOLUMES_ONLY: u32 = 1;
 
 /// The first item.
 #[derive(Serialize, Deserialize)]
@@ -39,7 +56,11 @@ pub(crate) enum Item {
     State,
     /// Has the digest.
     Blob(String),
-    /// Has the name.
+    /// Has the name of the service.
+    Dump(String),
+    /// Has the name of the service whose dump it follows.
+    Checksum(String),
+    /// Has the name of a volume, or the path of a host directory.
     Volume(String),
     End,
 }
@@ -50,24 +71,25 @@ impl Item {
             Self::Head => "skep-export.json".to_owned(),
             Self::State => "cluster.backup".to_owned(),
             Self::Blob(digest) => format!("blobs/{digest}"),
+            Self::Dump(service) => format!("dumps/{service}"),
+            Self::Checksum(service) => format!("checksums/{service}"),
+            Self::Volume(path) if is_directory(path) => format!("directories{path}.tar"),
             Self::Volume(name) => format!("volumes/{name}.tar"),
             Self::End => "complete".to_owned(),
         }
     }
 
     fn of(path: &str) -> Option<Self> {
-        let blob = path
-            .strip_prefix("blobs/")
-            .map(|digest| Self::Blob(digest.to_owned()));
-        let volume = path
-            .strip_prefix("volumes/")
-            .and_then(|file| file.strip_suffix(".tar"));
-        let plain = [Self::Head, Self::State, Self::End]
-            .into_iter()
-            .find(|item| item.path() == path);
-        plain
-            .or(blob)
-            .or(volume.map(|name| Self::Volume(name.to_owned())))
+        let mut plain = [Self::Head, Self::State, Self::End].into_iter();
+        Some(match path.split_once('/') {
+            None => plain.find(|item| item.path() == path)?,
+            Some(("blobs", digest)) => Self::Blob(digest.to_owned()),
+            Some(("dumps", service)) => Self::Dump(service.to_owned()),
+            Some(("checksums", service)) => Self::Checksum(service.to_owned()),
+            Some(("volumes", file)) => Self::Volume(file.strip_suffix(".tar")?.to_owned()),
+            Some(("directories", file)) => Self::Volume(format!("/{}", file.strip_suffix(".tar")?)),
+            Some(_) => return None,
+        })
     }
 }
 
@@ -140,6 +162,20 @@ fn damaged(why: impl std::fmt::Display) -> Error {
 }
 
 impl Reader {
+    /// Opens a file, or the standard input for `-`.
+    pub fn open(io: &mut Io, path: &Path) -> Result<Self, Error> {
+        if path != Path::new("-") {
+            let file = File::open(path).map(Self::new);
+            return file.map_err(|error| Error::Input(format!("{}: {error}", path.display())));
+        }
+        io.input.take().map(Self::new).ok_or_else(|| {
+            Error::Usage(
+                "there is no archive on standard input; give the file from `swarmctl cluster export`, or redirect the input"
+                    .to_owned(),
+            )
+        })
+    }
+
     pub fn new(input: impl Read + Send + 'static) -> Self {
         let (sender, parts) = mpsc::channel(1);
         // Unlike a blocking task, a thread that waits for input does not delay the end of the program.
@@ -186,6 +222,39 @@ impl Reader {
         Ok(own.map(|(_, bytes)| bytes))
     }
 
+    /// Returns the checksum of the dump whose parts were read. It is empty if the dump has none.
+    pub async fn checksum(&mut self) -> Result<Vec<u8>, Error> {
+        if !matches!(self.ahead, Some((Item::Checksum(_), _))) {
+            return Ok(Vec::new());
+        }
+        self.next().await?;
+        Ok(self.part().await?.unwrap_or_default())
+    }
+
+    /// Sends the present item in a call. The inner error is that of the cluster.
+    pub async fn send<T: Send + 'static>(
+        &mut self,
+        first: T,
+        request: impl Fn(Vec<u8>) -> T,
+        call: impl AsyncFnOnce(BoxStream<'static, T>) -> Result<(), Status>,
+    ) -> Result<Result<(), Status>, Error> {
+        let (sender, mut unread) = mpsc::channel(2);
+        let requests =
+            stream::iter([first]).chain(stream::poll_fn(move |context| unread.poll_recv(context)));
+        let feed = async {
+            let sender = sender;
+            while let Some(part) = self.part().await? {
+                for chunk in part.chunks(CHUNK) {
+                    // The call has the reason.
+                    let _ = sender.send(request(chunk.to_vec())).await;
+                }
+            }
+            Ok::<(), Error>(())
+        };
+        let (result, ()) = tokio::try_join!(async { Ok(call(requests.boxed()).await) }, feed)?;
+        Ok(result)
+    }
+
     /// Reads the first item.
     pub async fn head(&mut self) -> Result<Head, Error> {
         let is_head = self.next().await? == Item::Head;
@@ -226,7 +295,7 @@ pub(crate) fn extract_volume(
     match names.contains(name) {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "this export of a cluster has no volume {name}; choose one with --from: {:.1000}",
+            "this export of a cluster has no volume {name}; restore a dump with `swarmctl restore`, or choose a volume with --from: {:.1000}",
             Vec::from_iter(names).join(", ")
         ))),
     }
@@ -274,6 +343,20 @@ mod tests {
         }
         assert_eq!(reader.next().await?, Item::End);
         Ok(content)
+    }
+
+    #[test]
+    fn each_item_is_found_by_its_path() {
+        let name = || "shop_db".to_owned();
+        for item in [
+            Item::End,
+            Item::Dump(name()),
+            Item::Checksum(name()),
+            Item::Volume(name()),
+            Item::Volume("/opt/db.tar/a b".into()),
+        ] {
+            assert_eq!(Item::of(&item.path()), Some(item));
+        }
     }
 
     #[tokio::test]

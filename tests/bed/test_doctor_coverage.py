@@ -30,6 +30,8 @@ EXCEPTIONS = {
     "that no task sees": "test_existing_data.py has it",
     "the adoption of the Compose project": "test_adoption.py has it",
     "because it could write to": "test_adoption.py has it",
+    "the backups leave out": "test_restore.py has it",
+    "has frozen its tasks for": "no test can hit the time between two thirds and all of a pause; a test in Rust has it",
     "is damaged": "test_data.py has it",
     "the data of the volume": "test_data.py has it",
     "does not isolate the stacks behind the proxy": "only an earlier release creates it; a test in Rust has it",

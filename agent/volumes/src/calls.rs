@@ -4,7 +4,10 @@ use std::fmt;
 
 use prost::Message;
 use skep_proto::skep::node_call::Call;
-use skep_proto_internal::reply::Reply;
+use skep_proto_internal::{
+    inventory::{RestoreVolumeCall, RestoreVolumesResponse},
+    reply::Reply,
+};
 use tonic::Status;
 
 use crate::{
@@ -67,6 +70,14 @@ impl<S: Session> Calls<S> {
             Call::SendVolume(call) => transfers.send(call).await?,
             Call::StageVolume(call) => transfers.stage(call).await?,
             Call::SettleVolumes(call) => transfers.settle(call).await?,
+            Call::RestoreVolume(encoded) => {
+                let call = RestoreVolumeCall::decode(encoded)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                let name = call.kept.clone();
+                let is_kept = Box::pin(transfers.restore(call)).await?;
+                let kept = Vec::from_iter(is_kept.then_some(name));
+                reply.reports.result = RestoreVolumesResponse { kept }.encode_to_vec().into();
+            }
             Call::Source(call) => {
                 answer.standby = Some(Box::pin(self.source.answer(call, &mut reply.reports)).await?)
             }

@@ -21,6 +21,7 @@ mod host_directory;
 mod inspection;
 mod known;
 mod originals;
+mod restoring;
 mod session;
 mod standby;
 mod transfers;

@@ -33,7 +33,7 @@ use crate::{
 
 /// The operations on volumes in which this node takes part.
 pub(crate) struct Transfers<S> {
-    volumes: Volumes,
+    pub volumes: Volumes,
     session: S,
     /// The staging IDs that have not ended.
     active: Arc<Mutex<HashSet<String>>>,
@@ -288,7 +288,7 @@ fn form(content: i32) -> Result<VolumeContent, Status> {
     })
 }
 
-fn local(volume: NodeVolume) -> Result<LocalCopy, Status> {
+pub(crate) fn local(volume: NodeVolume) -> Result<LocalCopy, Status> {
     match volume.is_local() {
         true => Ok(LocalCopy::at(volume.path)),
         false => Err(Status::failed_precondition(format!(

@@ -310,7 +310,11 @@ impl Volumes {
     }
 
     /// Fails if this node has had the volume, and its data is missing now.
-    async fn check_present(&self, name: &str, copy: Option<LocalCopy>) -> Result<(), Status> {
+    pub(crate) async fn check_present(
+        &self,
+        name: &str,
+        copy: Option<LocalCopy>,
+    ) -> Result<(), Status> {
         let (known, own) = (Arc::clone(&self.known), name.to_owned());
         let find = move || {
             Ok(known
@@ -325,7 +329,7 @@ impl Volumes {
             false => path.to_string_lossy(),
         };
         let means = if is_directory(name) {
-            "your own tools"
+            "`swarmctl restore` or your own tools"
         } else {
             "`swarmctl volume import` or, from a standby, with `swarmctl volume failover`"
         };

@@ -21,6 +21,7 @@ use skep_proto::{
         node_status::State,
     },
 };
+use skep_proto_internal::inventory::BackupDetails;
 
 use super::process::Process;
 use crate::{SubnetUsage, https::Site, notify::ReceiverState, reachability::AddressCheck};
@@ -46,6 +47,7 @@ pub(super) struct Facts {
     pub volumes: Vec<VolumeRecord>,
     pub account: Account,
     pub backups: BackupRecord,
+    pub backup_details: Option<BackupDetails>,
     pub images: Vec<ClusterImage>,
     /// By the IDs of their jobs.
     pub schedules: BTreeMap<String, ScheduleRecord>,
@@ -84,6 +86,7 @@ impl Facts {
             volumes: Vec::new(),
             account: Account::default(),
             backups: BackupRecord::default(),
+            backup_details: None,
             images: Vec::new(),
             schedules: BTreeMap::new(),
             deploys: BTreeMap::new(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use skep_model::{https::is_proxy, reason::Notice, rights::Rights};
+use skep_model::{https::is_proxy, reason::Notice, rights::Rights, volume::standby::BACKUPS};
 use skep_proto::{
     skep::{
         DescribeSurroundingsRequest, ExplainServiceRequest, ManagerSurroundings, ReadUsageRequest,
@@ -126,6 +126,7 @@ async fn read_objects(client: &Client, facts: &mut Facts) -> Result<(), Error> {
     facts.volumes = volumes.into_iter().map(|(_, record)| record).collect();
     facts.account.0 = inventory::read(client, Vec::new(), InventoryDepth::Describe).await?;
     facts.backups = standbys::backups(client).await;
+    facts.backup_details = or_none(resources::get(client, BACKUPS).await)?;
     let images = or_none(resources::list(client).await)?;
     facts.images = images.into_iter().map(|(_, record)| record).collect();
     facts.schedules = BTreeMap::from_iter(or_none(resources::list(client).await)?);

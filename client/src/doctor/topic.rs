@@ -95,6 +95,8 @@ kinds! {
     Address = "address", "https", 0, "Tasks run, but a domain or a published port of their service does not answer.";
     DiskFault = "disk-fault", "disk", 20, "A disk with a node's state or data is stalled, read-only or failing.";
     Shortage = "shortage", "resources", 0, "A service uses up the memory, the processes or the disk of a node.";
+    NotBackedUp = "not-backed-up", "volumes", 0, "The cluster makes backups, and data that no label excludes is not in them.";
+    PauseLimit = "pause-limit", "volumes", 600, "A sync or an export has used two thirds of the time for which it may freeze tasks.";
 }
 
 /// The subject of a finding, and its relation to others.

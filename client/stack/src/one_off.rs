@@ -1,10 +1,18 @@
 //! The job that runs one command with the settings of a service. This module does no I/O.
 
 use skep_model::{
-    labels::{self, AFFINITIES, CONSTRAINTS, NEAR, SHARES, STACK, TOGETHER},
-    volume::{anonymous, writers},
+    backup::{named_by, recorded_names, temporary_volume},
+    labels::{
+        self, AFFINITIES, CONSTRAINTS, DUMP_REPLACES, NEAR, NETWORK_OF, SHARES, STACK, TOGETHER,
+    },
+    service::container,
+    upload::{self, Upload},
+    volume::{self, anonymous, directory, writers},
 };
-use skep_proto::v1::{HealthConfig, ReplicatedJob, RestartPolicy, ServiceSpec, service_spec::Mode};
+use skep_proto::v1::{
+    HealthConfig, Mount, Placement, ReplicatedJob, RestartPolicy, ServiceSpec, mount::Type,
+    service_spec::Mode,
+};
 
 use crate::{
     power::Switch,
@@ -60,4 +68,59 @@ pub fn spec(service: &ServiceSpec, suffix: &str) -> ServiceSpec {
         })),
         ..Default::default()
     }
+}
+
+/// Returns the job in which a dump is loaded on a node. It has no network, and none of the data of the service.
+///
+/// Each mount that the dump replaces leads to its [`temporary_volume`].
+pub fn for_restore(service: &ServiceSpec, node_id: &str) -> ServiceSpec {
+    let mut job = spec(service, "restore");
+    job.annotations_mut()
+        .labels
+        .retain(|label, _| label == STACK);
+    job.task_mut().networks.clear();
+    job.task_mut().placement = Some(Placement {
+        constraints: vec![format!("node.id=={node_id}")],
+        ..Placement::default()
+    });
+    let replaced = named_by(service, &DUMP_REPLACES);
+    let isolate = |mount: &Mount| {
+        let empty = Mount {
+            r#type: Type::Volume.into(),
+            target: mount.target.clone(),
+            ..Mount::default()
+        };
+        if replaced.contains(&mount) {
+            let name = recorded_names(service, vec![mount], &[]).pop_first();
+            let options = mount.volume_options.clone();
+            return Mount {
+                source: temporary_volume(&name.unwrap_or_default()),
+                volume_options: options.filter(|_| directory::of(mount).is_none()),
+                ..empty
+            };
+        }
+        match Upload::of(mount) {
+            // These files can be the settings of the database.
+            Some(Upload { id, .. }) if !id.is_empty() => {
+                let (mut copy, mode) = (empty, upload::Mode::Copy);
+                copy.readonly = true;
+                Upload { id, mode }.set(&mut copy);
+                copy.volume_options.get_or_insert_default().subpath =
+                    mount.volume_options.clone().unwrap_or_default().subpath;
+                copy
+            }
+            _ if volume::holds_data(mount) || mount.r#type() == Type::Volume => empty,
+            _ => mount.clone(),
+        }
+    };
+    if let (Some(own), Some(copy)) = (container(service.task()), container_mut(&mut job)) {
+        copy.mounts = own.mounts.iter().map(isolate).collect();
+        copy.labels.remove(NETWORK_OF.name);
+        // The check says when the database is ready. It must not end the task under the load of the restore.
+        copy.healthcheck = Some(HealthConfig {
+            retries: i32::MAX,
+            ..own.healthcheck.clone().unwrap_or_default()
+        });
+    }
+    job
 }

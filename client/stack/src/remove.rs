@@ -7,7 +7,11 @@ use skep_compose::PayloadKind;
 use skep_model::{
     service::container,
     team::is_volume_of,
-    volume::{self, account::BEFORE_COPY, anonymous},
+    volume::{
+        self,
+        account::{BEFORE_COPY, BEFORE_RESTORE},
+        anonymous,
+    },
 };
 use skep_proto::{
     skep::{StackRevision, VolumeRecord},
@@ -142,7 +146,9 @@ pub fn volumes_of(state: &State) -> Vec<&VolumeRecord> {
         let is_slot =
             |(start, _): (&str, &str)| own.contains(&*format!("{start}.{}", anonymous::SLOT));
         let is_own = |name: &str| own.contains(name) || name.rsplit_once('.').is_some_and(is_slot);
-        is_own(copy.name.split(BEFORE_COPY).next().unwrap_or_default())
+        [BEFORE_COPY, BEFORE_RESTORE]
+            .iter()
+            .any(|mark| is_own(copy.name.split(mark).next().unwrap_or_default()))
             || is_volume_of(&copy.name, &state.stack) && state.labelled.contains(&copy.name)
     };
     let is_own = |copy: &&VolumeRecord| !external.contains(&*copy.name) && has_name(copy);

@@ -88,6 +88,9 @@ pub const PREVIEWS: Feature = Feature("previews");
 /// As a leader, the node gives tasks with [hooks](crate::labels::Hooks) only to nodes that run them.
 pub const HOOKS: Feature = Feature("hooks");
 
+/// The node exports host directories, and installs the temporary volumes of a restore. As a leader, it asks for both.
+pub const RESTORES: Feature = Feature("restores");
+
 /// As a leader, the node issues the certificates of private domains, and orders none for them.
 pub const PRIVATE_DOMAINS: Feature = Feature("private-domains");
 
@@ -133,6 +136,7 @@ pub const ALL: &[Feature] = &[
     IMAGE_CACHE,
     PREVIEWS,
     HOOKS,
+    RESTORES,
     CHATS,
     PRIVATE_DOMAINS,
     GROWTH,

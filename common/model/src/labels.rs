@@ -186,6 +186,16 @@ settings! {
         "The tasks run on the node of this volume or directory. A deploy sets it on services that share data.";
     SHARES: Vec<String> = "skep.volumes.shares", Service,
         "Other services of the stack may write to these volumes and directories too. A deploy sets it.";
+    DUMP: String = "skep.backup.dump", Service,
+        "An export runs this shell command in the task, and stores its output as [a dump](backups.md#large-databases).";
+    DUMP_RESTORE: String = "skep.backup.restore", Service,
+        "A restore runs this shell command in an isolated copy of the task, with the dump as its input.";
+    DUMP_REPLACES: Vec<String> = "skep.backup.replaces", Service,
+        "The dump has all data of these mounts, so an export does not copy them.";
+    BACKUP_INCLUDE: Vec<String> = "skep.backup.include", Service,
+        "An export also copies these host directories.";
+    BACKUP_EXCLUDE: Vec<String> = "skep.backup.exclude", Service,
+        "These mounts need no backup. They are empty after a restore on new servers.";
     UNLESS_WRITTEN: bool = "skep.update.unless-written", Service,
         "After a write to an uploaded directory, a failed update pauses and is not undone. A deploy sets it.";
     IMAGE_FACTS: String = "skep.image", Service,
@@ -247,6 +257,9 @@ settings! {
 
 /// The labels with commands, whose values can hold passwords.
 pub const HOOKS: [&str; 2] = [POST_START.name, PRE_STOP.name];
+
+/// The same for the labels of a service.
+pub const DUMP_COMMANDS: [&str; 2] = [DUMP.name, DUMP_RESTORE.name];
 
 /// The engine labels that nodes report, with their values.
 pub const REPORTED: [(&str, &str); 22] = [

@@ -5,6 +5,7 @@
 //! - A rule that two crates need belongs here. `skep-proto` keeps the rules that it has released, and gets no new ones.
 
 pub mod ability;
+pub mod backup;
 pub mod caller;
 pub mod cluster_image;
 pub mod compose;

@@ -126,6 +126,7 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
     }
     for check in [
         crate::volume::standby::problem,
+        crate::backup::problem,
         crate::routes::settings::mistake,
     ] {
         if let Some(problem) =

@@ -333,6 +333,20 @@ pub fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
+/// Checks the path of a file or directory inside a volume.
+///
+/// # Errors
+/// Says which form it must have.
+pub fn check_inner_path(path: &str) -> Result<(), String> {
+    let is_plain = |part: &str| !matches!(part, "" | "." | "..") && part.len() <= MAX_NAME;
+    match path.split('/').all(is_plain) && !path.contains('\0') {
+        true => Ok(()),
+        false => Err(format!(
+            "{path:.300?} is not a path inside the volume; write it like uploads/logo.png"
+        )),
+    }
+}
+
 /// Returns the name of the resource for the copy on a node. With an empty node, this is the start of all of them.
 pub fn record_name(volume: &str, node_id: &str) -> String {
     // The store ignores the case of names, and file systems do not.

@@ -323,6 +323,8 @@ static RPCS: &[(&str, &[Rpc])] = {
         rpc("GetInventory",          Managers, LeaderForSocket, Unary,        Other,  Checked),
         rpc("RemovePoint",           Managers, LeaderForSocket, Unary,        Change, Checked),
         rpc("CopyVolumes",           Managers, LeaderForSocket, Unary,        Change, Checked),
+        rpc("ExportVolumes",         Managers, LeaderForSocket, ServerStream, Change, Refused).with_data(),
+        rpc("RestoreVolumes",        Managers, LeaderForSocket, Unary,        Change, Refused),
     ]),
     ("skep.v1.Standbys", &[
         rpc("ListStandbys",          Managers, LeaderForSocket, Unary,        Other,  Checked),

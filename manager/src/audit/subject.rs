@@ -19,7 +19,7 @@ use skep_proto::{
 };
 use skep_proto_internal::{
     adoption::{AdoptionStep, adoption_step::Step},
-    inventory::CopyVolumesRequest,
+    inventory::{CopyVolumesRequest, ExportVolumesRequest, RestoreVolumesRequest},
     variables::ChangeVariablesRequest,
 };
 use skep_store::{By, Snapshot, Task};
@@ -105,6 +105,14 @@ impl Subject {
             }
             "ChangeVariables" => Self::of_variables(ChangeVariablesRequest::decode(request).ok()?),
             "RunAdoptionStep" => Self::of_adoption(AdoptionStep::decode(request).ok()?)?,
+            "ExportVolumes" => {
+                let names = ExportVolumesRequest::decode(request).ok()?.names;
+                Self::stored(snapshot, names.join(", "))
+            }
+            "RestoreVolumes" => {
+                let sources = RestoreVolumesRequest::decode(request).ok()?.sources;
+                Self::stored(snapshot, Vec::from_iter(sources.into_keys()).join(", "))
+            }
             "CopyVolumes" => {
                 let CopyVolumesRequest { stack, sources } =
                     CopyVolumesRequest::decode(request).ok()?;

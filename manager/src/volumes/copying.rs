@@ -25,7 +25,7 @@ use crate::node_commands::{
 };
 
 /// The largest number of volumes in one transaction.
-const MAX_VOLUMES: usize = 40;
+pub(super) const MAX_VOLUMES: usize = 40;
 
 /// One volume that gets new content.
 struct Replacement {
@@ -115,7 +115,7 @@ async fn run(
     // All points come first, so that the moments of the groups are close to each other.
     let mut point_ids = Vec::new();
     for export in &*exports {
-        point_ids.push(export.copy().await?);
+        point_ids.push(export.copy().await?.id);
     }
     for Replacement { source, target, .. } in &replacements {
         let found = exports

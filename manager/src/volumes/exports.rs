@@ -8,7 +8,7 @@ use skep_model::{
     reason::after_removal,
     volume::{
         check_name,
-        directory::is_directory,
+        directory::{as_volume_name, is_directory},
         standby::{self, DEFAULT_PAUSE, TEMPORARY, check_pause},
     },
 };
@@ -21,16 +21,21 @@ use skep_proto::{
     id,
     skep::{
         Blob, CheckpointChunk, ExportFrozenVolumesRequest, ExportFrozenVolumesResponse,
-        FindBlobsCall, NoArguments, RoundSources, TransferBlobCall, exports_server::Exports,
-        node_call::Call, source_call::Step as AtSource, standby_call::Step as AtStandby,
+        FindBlobsCall, NoArguments, RoundSources, StandbyPoint, TransferBlobCall,
+        exports_server::Exports, node_call::Call, source_call::Step as AtSource,
+        standby_call::Step as AtStandby,
     },
     v1::Service,
 };
+use skep_proto_internal::inventory::{ExportPause, ExportVolumesRequest, ExportVolumesResponse};
 use skep_store::By;
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::standbys::{Ends, pipe};
+use super::{
+    restoring::check_node,
+    standbys::{Ends, pipe, points},
+};
 use crate::{
     broker::Messages,
     node_commands::{
@@ -53,11 +58,14 @@ impl Exports for CommandBroker {
         request: Request<ExportFrozenVolumesRequest>,
     ) -> Result<Response<Self::ExportFrozenVolumesStream>, Status> {
         let export = Export::plan(self.term()?, request.into_inner())?;
-        Ok(Response::new(apart(|out| async move {
-            let result = export.run(&out).await;
-            export.remove().await;
-            result
-        })))
+        let answers = export.start().map_ok(|answer| ExportFrozenVolumesResponse {
+            name: answer.name,
+            chunk: Some(CheckpointChunk {
+                data: answer.data,
+                ..CheckpointChunk::default()
+            }),
+        });
+        Ok(Response::new(answers.boxed()))
     }
 
     async fn export_blob(
@@ -78,6 +86,62 @@ impl Exports for CommandBroker {
             forward(&term, &node_id, send, &out, |chunk| chunk).await
         })))
     }
+}
+
+/// Returns the archives of exactly the volumes and directories that a request names.
+pub(super) fn start(
+    term: Arc<Term>,
+    request: ExportVolumesRequest,
+) -> Result<Messages<ExportVolumesResponse>, Status> {
+    let ExportVolumesRequest {
+        names,
+        pause,
+        standby_id,
+    } = request;
+    if !standby_id.is_empty() {
+        return Ok(apart(|out| async move {
+            let point = points::hold_newest(&term, &standby_id).await?;
+            let ends = Ends {
+                term: &term,
+                standby_id: &standby_id,
+                round_id: &point.id,
+            };
+            send_all(&ends, &point.node_id, &names, None, &out).await
+        }));
+    }
+    let first = names.first().map_or("", String::as_str);
+    let mut export = Export::of_group(term, first, "", pause)?;
+    if let Some(name) = names.iter().find(|name| !export.names.contains(name)) {
+        return Err(Status::aborted(format!(
+            "{name} has left the group of {first}; try again"
+        )));
+    }
+    export.names.retain(|name| names.contains(name));
+    if names.iter().any(|name| is_directory(name)) {
+        check_node(&export.term, &export.node_id)?;
+    }
+    Ok(export.start())
+}
+
+/// Sends the archives of the recovery point that `ends` names.
+async fn send_all(
+    ends: &Ends<'_>,
+    node_id: &str,
+    names: &[String],
+    pause: Option<ExportPause>,
+    out: &mpsc::Sender<ExportVolumesResponse>,
+) -> Result<(), Status> {
+    for name in names {
+        let export = |id| ends.standby(AtStandby::Export(pipe(&as_volume_name(name), id)));
+        let mut first = Some((name.clone(), pause));
+        let wrap = |chunk: CheckpointChunk| {
+            let (name, pause) = first.take().unwrap_or_default();
+            let data = chunk.data;
+            ExportVolumesResponse { name, data, pause }
+        };
+        forward(ends.term, node_id, export, out, wrap).await?;
+    }
+    Ok(())
 }
 
 /// Returns the ID of a node that has a blob.
@@ -158,10 +222,24 @@ pub(super) struct Export {
 impl Export {
     pub fn plan(term: Arc<Term>, request: ExportFrozenVolumesRequest) -> Result<Self, Status> {
         check_name(&request.name).map_err(Status::invalid_argument)?;
+        let mut export = Self::of_group(term, &request.name, &request.node_id, request.pause)?;
+        export
+            .names
+            .retain(|name| !is_directory(name) && (request.together || *name == request.name));
+        Ok(export)
+    }
+
+    /// Plans the export of all volumes and directories that belong with one copy.
+    fn of_group(
+        term: Arc<Term>,
+        name: &str,
+        node_id: &str,
+        pause: Option<skep_proto::Duration>,
+    ) -> Result<Self, Status> {
         let snapshot = term.store.snapshot();
         let users = Users::of(&snapshot);
         let copy = users
-            .find(&request.name, &request.node_id)
+            .find(name, node_id)
             .map_err(Status::failed_precondition)?;
         if copy.outdated {
             return Err(Status::failed_precondition(
@@ -183,15 +261,10 @@ impl Export {
         let labelled = services
             .filter_map(|service| standby::pause(&service.spec().annotations().labels))
             .min();
-        let asked = request
-            .pause
-            .map(|pause| pause.try_into().unwrap_or_default());
+        let asked = pause.map(|pause| pause.try_into().unwrap_or_default());
         let pause = asked.or(labelled).unwrap_or(DEFAULT_PAUSE);
         check_pause(pause).map_err(|why| Status::invalid_argument(format!("the pause: {why}")))?;
-        let Group {
-            mut names, node_id, ..
-        } = group;
-        names.retain(|name| !is_directory(name) && (request.together || *name == request.name));
+        let Group { names, node_id, .. } = group;
         let standby_id = format!("{TEMPORARY}{}", id::random());
         Ok(Self {
             term,
@@ -210,21 +283,31 @@ impl Export {
         }
     }
 
-    async fn run(&self, out: &mpsc::Sender<ExportFrozenVolumesResponse>) -> Result<(), Status> {
-        let point_id = tokio::select! {
+    fn start(self) -> Messages<ExportVolumesResponse> {
+        apart(|out| async move {
+            let result = self.run(&out).await;
+            self.remove().await;
+            result
+        })
+    }
+
+    async fn run(&self, out: &mpsc::Sender<ExportVolumesResponse>) -> Result<(), Status> {
+        let point = tokio::select! {
             copied = self.copy() => copied?,
             () = out.closed() => return Ok(()),
         };
-        for name in &self.names {
-            let export = |id| self.send(&point_id, name, id);
-            let mut first = name.clone();
-            let wrap = |chunk| ExportFrozenVolumesResponse {
-                name: std::mem::take(&mut first),
-                chunk: Some(chunk),
-            };
-            forward(&self.term, &self.node_id, export, out, wrap).await?;
-        }
-        Ok(())
+        let pause = ExportPause {
+            taken: point.pause,
+            limit: self.pause.try_into().ok(),
+        };
+        send_all(
+            &self.ends(&point.id),
+            &self.node_id,
+            &self.names,
+            Some(pause),
+            out,
+        )
+        .await
     }
 
     /// Returns the call that writes the archive of one volume to a pipe.
@@ -243,8 +326,8 @@ impl Export {
         let _ = timeout(STALLED, removed).await;
     }
 
-    /// Returns the ID of the point.
-    pub async fn copy(&self) -> Result<String, Status> {
+    /// Makes the temporary standby, and returns its point.
+    pub async fn copy(&self) -> Result<StandbyPoint, Status> {
         let mut result = Err(Status::aborted(
             "the volumes have moved during the export; try again",
         ));
@@ -264,7 +347,10 @@ impl Export {
                 result = ends
                     .ask(&self.node_id, ends.source(copy))
                     .await
-                    .map(|_| round_id.clone());
+                    .map(|seen| StandbyPoint {
+                        id: round_id.clone(),
+                        ..seen.answer.point.unwrap_or_default()
+                    });
             }
             if result
                 .as_ref()

@@ -28,7 +28,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Cluster administration",
-        &["cluster", "node", "user", "audit", "takeover"],
+        &["cluster", "node", "restore", "user", "audit", "takeover"],
     ),
     (
         "Client tools",

@@ -19,7 +19,7 @@ use super::Session;
 use crate::{Error, output::node_name};
 
 /// Finds a task by its name or ID, or the first running task of a service. Also returns the number of tasks that run.
-async fn find(client: &Client, wanted: &str) -> Result<(Task, usize), Error> {
+pub(super) async fn find(client: &Client, wanted: &str) -> Result<(Task, usize), Error> {
     let service = match lookup::service(client, wanted).await {
         Err(skep_client::Error::NotFound { name, .. }) => {
             return match lookup::task(client, wanted).await {

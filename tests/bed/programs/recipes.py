@@ -56,8 +56,9 @@ RECIPES = {
     "postgres:15": Recipe(
         "postgresql util-linux",
         {"Cmd": ["sh", "-ec", POSTGRES], "Volumes": {"/var/lib/postgresql/data": {}}, "StopSignal": "SIGINT"},
-        "ln -sfr usr/lib/postgresql/*/bin/pg_isready usr/bin",
+        "ln -sfr usr/lib/postgresql/*/bin/{pg_isready,pg_dumpall,psql} usr/bin",
     ),
+    "sqlite:3": Recipe("sqlite3 bash coreutils tar"),
     "django:3": Recipe("python3-django python3-psycopg2 python3-redis celery gunicorn"),
     "etcd:3": Recipe("etcd-server etcd-client", {"Cmd": ["etcd"]}),
 }

@@ -10,8 +10,9 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 use skep_model::{
-    labels::PAUSE,
+    backup::large_data_advice,
     volume::{
+        directory::as_volume_name,
         history::{Synced, count_sync},
         standby::{TEMPORARY, is_worth_another_pass},
     },
@@ -31,6 +32,9 @@ const BUFFER: usize = 128 << 10;
 /// The volumes of a standby, with what their senders know about it.
 pub(super) struct Round {
     pub id: String,
+    /// The sources as the leader names them.
+    pub originals: Vec<PointSource>,
+    /// The same, with the names under which a standby stores them. They differ for the host directories of an export.
     pub sources: Vec<PointSource>,
     volumes: BTreeMap<String, Volume>,
     /// Whether the senders have the state of the point with the ID of this round.
@@ -48,10 +52,14 @@ impl Round {
     /// Begins a round. `dirs` are those of the sources. Also returns the ID of the point whose hashes it has from `last`.
     pub fn open(
         id: String,
-        sources: Vec<PointSource>,
+        originals: Vec<PointSource>,
         dirs: Vec<PathBuf>,
         last: Option<Self>,
     ) -> (Self, Option<String>) {
+        let sources = Vec::from_iter(originals.iter().map(|original| PointSource {
+            name: as_volume_name(&original.name),
+            ..original.clone()
+        }));
         let last = last.filter(|last| last.is_complete && last.sources == sources);
         let (known, mut earlier) = last
             .map(|last| (Some(last.id), last.volumes))
@@ -72,6 +80,7 @@ impl Round {
         (
             Self {
                 id,
+                originals,
                 sources,
                 volumes,
                 is_complete: false,
@@ -147,7 +156,8 @@ impl Round {
         let paused = paused.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => io::Error::other(format!(
                 "reading the changed files takes longer than the pause limit of {budget:?}, so the tasks were \
-                 resumed; raise the limit with the label {PAUSE}"
+                 resumed; {}",
+                large_data_advice()
             )),
             _ => error,
         })?;

@@ -174,7 +174,7 @@ impl<S: Session> Source<S> {
     ) -> Result<(Round, CommitPoint), Status> {
         let budget = Duration::try_from(budget).unwrap_or_default();
         check_pause(budget).map_err(Status::invalid_argument)?;
-        let names = Vec::from_iter(round.sources.iter().map(|source| source.name.clone()));
+        let names = Vec::from_iter(round.originals.iter().map(|source| source.name.clone()));
         let mut uploads = Vec::new();
         for name in &names {
             uploads.push(self.volumes.upload_lock(name).lock_owned().await);
@@ -204,7 +204,7 @@ impl<S: Session> Source<S> {
                 "a task that writes to the volume started during the sync",
             ));
         }
-        self.dirs(&round.sources).await?;
+        self.dirs(&round.originals).await?;
         for name in &names {
             self.volumes.remember(name).await;
         }

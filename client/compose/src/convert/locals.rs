@@ -8,11 +8,12 @@ use std::{
 };
 
 use skep_model::{
+    backup::RESTORING,
     labels::STACK,
     service::container,
     upload::{Mode, Upload},
     volume::{
-        account::{BEFORE_COPY, BEFORE_FAILOVER},
+        account::{BEFORE_COPY, BEFORE_FAILOVER, BEFORE_RESTORE},
         anonymous::name_part,
         directory,
     },
@@ -146,7 +147,8 @@ impl<'a> Converter<'a> {
     /// Reverses [`Self::volume_name`], for paths whose only special characters are dots.
     fn path_of(&self, volume: &str) -> Option<PathBuf> {
         // The earlier content of a volume is no directory inside it.
-        if volume.contains(BEFORE_COPY) || volume.contains(BEFORE_FAILOVER) {
+        let marks = [BEFORE_COPY, BEFORE_FAILOVER, BEFORE_RESTORE, RESTORING];
+        if marks.iter().any(|mark| volume.contains(mark)) {
             return None;
         }
         let part = volume

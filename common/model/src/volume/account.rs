@@ -22,3 +22,6 @@ pub const BEFORE_FAILOVER: &str = ".before-failover-";
 
 /// The part of a volume's name that marks the content that a copy of another stack's data has replaced.
 pub const BEFORE_COPY: &str = ".before-copy-";
+
+/// The part of a volume's name, or of a directory's, that marks the content that a restore has replaced.
+pub const BEFORE_RESTORE: &str = ".before-restore-";

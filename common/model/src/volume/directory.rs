@@ -2,7 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use skep_proto::v1::{Mount, mount::Type};
+use skep_proto::v1::{Mount, TaskSpec, mount::Type};
+
+use crate::service::container;
 
 /// The paths below which each node has the files of its own system.
 const SYSTEM: [&str; 12] = [
@@ -57,6 +59,22 @@ pub fn name(path: &str) -> Option<String> {
 /// Whether the name of a record is that of a directory.
 pub fn is_directory(recorded: &str) -> bool {
     recorded.starts_with('/') && name(recorded).as_deref() == Some(recorded)
+}
+
+/// Returns the names of the directories to which a task can write, whatever its rules are.
+pub fn written(task: &TaskSpec) -> impl Iterator<Item = String> {
+    let mounts = container(task).into_iter().flat_map(|spec| &spec.mounts);
+    mounts
+        .filter(|mount| !mount.readonly)
+        .filter_map(|mount| name(of(mount)?))
+}
+
+/// Returns the name that stands for a directory where only the name of a volume fits. That of a volume stays as it is.
+pub fn as_volume_name(recorded: &str) -> String {
+    match is_directory(recorded) {
+        true => format!("directory.{:08x}", crate::compose::checksum(recorded)),
+        false => recorded.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -236,6 +236,12 @@ pub fn switch(snapshot: &Snapshot, switches: &[Switch], staging_id: &str) -> Res
     register::<VolumeRecord>(snapshot, &mut plan);
     for switch in switches {
         check_writable(snapshot, &switch.name)?;
+        // A node stores no generation beside a host directory.
+        let staging_id = if is_directory(&switch.name) {
+            ""
+        } else {
+            staging_id
+        };
         let all = copies(snapshot, &switch.name);
         let on = |id: &str| all.iter().find(|it| it.node_id == id);
         let (from, to) = (switch.from.as_deref().and_then(on), on(&switch.to));

@@ -202,8 +202,17 @@ impl<'a> Sight<'a> {
             spec.task
                 .iter_mut()
                 .for_each(|task| self.hide(task, labels));
-            if self.conceals(labels) {
-                conceal_labels(&mut spec.annotations_mut().labels);
+            self.hide_of_service(&mut spec.annotations_mut().labels, labels);
+        }
+    }
+
+    fn hide_of_service(&self, own: &mut Labels, labels: &Labels) {
+        if self.conceals(labels) {
+            conceal_labels(own);
+        }
+        if !self.may(Level::Reader, labels) {
+            for name in skep_model::labels::DUMP_COMMANDS {
+                own.get_mut(name).into_iter().for_each(hide);
             }
         }
     }
@@ -331,8 +340,8 @@ impl Owned for Task {
         if is_seen {
             sight.hide(self.spec_mut(), &labels);
             sight.hide_of_cluster(&mut self.log_driver);
+            sight.hide_of_service(&mut self.service_annotations_mut().labels, &labels);
             if sight.conceals(&labels) {
-                conceal_labels(&mut self.service_annotations_mut().labels);
                 // The error of a start quotes the command.
                 let ended = self
                     .status

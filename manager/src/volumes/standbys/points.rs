@@ -18,6 +18,7 @@ use skep_orchestrator::{
 use skep_proto::skep::{
     NoArguments, StandbyPoint, VolumeContent, standby_call::Step, standby_record::State,
 };
+use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
 use super::{
@@ -89,6 +90,36 @@ pub(super) async fn take(
         note,
     };
     Box::pin(round.run(term)).await
+}
+
+/// The newest recovery point of a standby. No sync changes it while this exists.
+pub(in crate::volumes) struct HeldPoint {
+    pub id: String,
+    pub node_id: String,
+    _turn: OwnedMutexGuard<()>,
+}
+
+/// Returns the newest recovery point, unless it is damaged.
+pub(in crate::volumes) async fn hold_newest(
+    term: &Arc<Term>,
+    standby_id: &str,
+) -> Result<HeldPoint, Status> {
+    let standby = standbys::find(&term.store.snapshot(), standby_id).map_err(Status::not_found)?;
+    let turn = Memory::take_turn(term, standby_id).await?;
+    let point = calls::points(term, &standby).await?.answer.point;
+    let point = point.ok_or_else(|| Status::not_found("the standby has no recovery point"))?;
+    let ends = Ends {
+        term,
+        standby_id,
+        round_id: &point.id,
+    };
+    ends.verify(&standby.node_id, STALLED, Damage::Refused)
+        .await?;
+    Ok(HeldPoint {
+        id: point.id,
+        node_id: standby.node_id.clone(),
+        _turn: turn,
+    })
 }
 
 pub(in crate::volumes) async fn remove(

@@ -1,7 +1,9 @@
 //! `swarmctl cluster export`.
 
+mod plan;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ffi::OsString,
     io::Write,
     path::{Path, PathBuf},
@@ -10,30 +12,37 @@ use std::{
 };
 
 use clap::{ArgGroup, Args};
-use skep_client::{Client, lookup, resources};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use skep_client::{Client, Objects, inventory, lookup, resources};
 use skep_model::{
-    reason::CopyState,
+    backup::Coverage,
     volume::{
-        account::{Account, Fault, Newest},
+        account::{Fault, Newest},
         directory::is_directory,
         role::Role,
         standby::BACKUPS,
     },
 };
 use skep_proto::{
+    Timestamp,
     skep::{
         BackupRecord, ClusterImage, CreateBackupRequest, ExportFrozenVolumesRequest, VolumeRecord,
         backups_client::BackupsClient, exports_client::ExportsClient,
     },
-    v1::ListNodesRequest,
+    v1::Node,
 };
-use skep_proto_internal::inventory::InventoryDepth;
+use skep_proto_internal::inventory::{
+    BackupDetails, ExportVolumesRequest, ExportVolumesResponse, InventoryDepth,
+};
+use tonic::Code;
 
+use self::plan::{Part, Source};
 use super::setup::successors;
 use crate::{
     Error,
-    commands::{Session, volume::local::account},
-    export::{Head, Item, VERSION, Writer},
+    commands::{Session, dumps, volume::local::account},
+    export::{Head, Item, VERSION, VOLUMES_ONLY, Writer},
+    output::moment,
     spec::values,
     whole_file::WholeFile,
 };
@@ -41,7 +50,7 @@ use crate::{
 /// The longest time between two exports.
 const MAX_EVERY: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// Writes the state of the cluster, its pushed images and all volumes as one archive. Tasks are only frozen briefly.
+/// Writes the state of the cluster, its pushed images, its volumes and dumps as one archive. Tasks are only frozen briefly.
 ///
 /// The archive has all secrets, and is not encrypted. `cluster setup --restore` restores the cluster on new servers.
 #[derive(Debug, Args)]
@@ -53,6 +62,9 @@ pub(crate) struct Export {
     /// Longest time for which the tasks of a volume are frozen [default: their label skep.volumes.pause, or 1s]
     #[arg(long, value_name = "TIME", value_parser = values::duration)]
     pause: Option<Duration>,
+    /// Longest time for the command in the label skep.backup.dump of one service
+    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = values::duration)]
+    dump_timeout: Duration,
     /// Export nothing, and forget the times of all backups, so that `doctor` expects none
     #[arg(long, group = "target")]
     forget: bool,
@@ -64,8 +76,21 @@ pub(crate) struct Export {
     command: Vec<OsString>,
 }
 
-/// The error for each volume that was tried. It is empty after a success.
-type Results = BTreeMap<String, String>;
+/// The result for one volume or host directory.
+#[derive(Clone, Debug)]
+enum Outcome {
+    /// The archive has its data. Has the time of the recovery point, if the data came from a standby.
+    Stored(Option<Timestamp>),
+    /// Has the reason.
+    Failed(String),
+}
+
+/// The results of an export whose archive was stored.
+#[derive(Default)]
+struct Results {
+    volumes: BTreeMap<String, Outcome>,
+    details: BackupDetails,
+}
 
 impl Export {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
@@ -90,11 +115,18 @@ impl Export {
         };
         let due = self.every.map(|every| began + every.min(MAX_EVERY) * 3 / 2);
         resources::change(&client, BACKUPS, None, |record| {
-            note(record, &results, began, due)
+            note(record, &results.volumes, began, due)
         })
         .await?;
-        let failed = results.iter().filter(|(_, error)| !error.is_empty());
-        failures.extend(failed.map(|(name, error)| format!("the volume {name}: {error}")));
+        if self.forget {
+            return Ok(resources::remove::<BackupDetails>(&client, BACKUPS).await?);
+        }
+        resources::change(&client, BACKUPS, None, |details| *details = results.details).await?;
+        for (name, outcome) in &results.volumes {
+            if let Outcome::Failed(error) = outcome {
+                failures.push(format!("the volume {name}: {error}"));
+            }
+        }
         match failures.is_empty() {
             true => Ok(()),
             false => Err(Error::Run(format!(
@@ -153,7 +185,7 @@ impl Export {
                     }
                 }
             }
-            (None, []) => Results::new(),
+            (None, []) => Results::default(),
         })
     }
 
@@ -165,7 +197,25 @@ impl Export {
         out: &mut (dyn Write + Send),
         failures: &mut Vec<String>,
     ) -> Result<Results, Error> {
-        check_restored(client).await?;
+        let Objects {
+            nodes, services, ..
+        } = Objects::read(client).await?;
+        let coverage = Coverage::of(&services, &nodes);
+        check_restored(client, &nodes, &coverage).await?;
+        let account = account(client, "", InventoryDepth::Search).await?;
+        let parts = plan::parts(&account, &services, &coverage);
+        let gaps = coverage.gaps(&services, &account).into_iter();
+        let mut warnings = Vec::from_iter(
+            gaps.map(|gap| format!("the export leaves out {gap}; {}", gap.remedy())),
+        );
+        if let idle @ [_, ..] = &plan::idle_copies(&account)[..] {
+            warnings.push(format!(
+                "an export has no copies that `swarmctl volume ls` calls outdated or not tracked: {}",
+                idle.join(", ")
+            ));
+        }
+        session.print_warnings(&warnings)?;
+
         let cluster_id = lookup::cluster(client, "default").await?.id;
         let mut backups = BackupsClient::new(client.channel());
         let mut state = backups
@@ -180,7 +230,11 @@ impl Export {
         let mut writer = Writer::new(
             out,
             &Head {
-                version: VERSION,
+                version: if plan::has_only_volumes(&parts) {
+                    VOLUMES_ONLY
+                } else {
+                    VERSION
+                },
                 cluster_id,
                 key,
             },
@@ -208,76 +262,125 @@ impl Export {
                     .map(|why| format!("the part {digest} of an image: {why}")),
             );
         }
-        let mut results = Results::new();
-        let account = account(client, "", InventoryDepth::Search).await?;
-        for name in wanted(session, &account)? {
-            if !results.contains_key(&name) {
-                let failure = of_cluster(
-                    self.write_volumes(client, &name, &mut writer, &mut results)
-                        .await,
-                )?;
-                results.extend(failure.map(|why| (name, why)));
+        let mut results = Results::default();
+        for part in &parts {
+            if part
+                .names
+                .iter()
+                .all(|name| results.volumes.contains_key(name))
+            {
+                continue;
             }
+            let written = match part.source {
+                Source::Dump(service) => {
+                    dumps::write(client, service, self.dump_timeout, &mut writer).await
+                }
+                _ => {
+                    self.write_files(client, part, &mut writer, &mut results)
+                        .await
+                }
+            };
+            let outcome = match (of_cluster(written)?, &part.source) {
+                (Some(why), _) => Outcome::Failed(why),
+                (None, Source::Standby(standby)) => {
+                    let time = standby.point.as_ref().and_then(|point| point.time);
+                    session.print_warnings(&[format!(
+                        "the export has {} from the standby on {}, as of {}, because the primary is lost or older",
+                        part.names.join(", "),
+                        account.node_name(&standby.node_id),
+                        time.as_ref().and_then(moment).unwrap_or_default()
+                    )])?;
+                    Outcome::Stored(time)
+                }
+                (None, _) => Outcome::Stored(None),
+            };
+            (results.volumes).extend(
+                part.names
+                    .iter()
+                    .map(|name| (name.clone(), outcome.clone())),
+            );
         }
-        for (name, error) in results.iter_mut().filter(|(_, error)| error.is_empty()) {
-            if matches!(account.newest(name), Newest::Standby(_, Fault::Behind)) {
-                *error = "only its standby has its newest writes; see `swarmctl doctor`".to_owned();
+        for (name, outcome) in &mut results.volumes {
+            if let (Outcome::Stored(None), Newest::Standby(_, Fault::Behind)) =
+                (&outcome, account.newest(name))
+            {
+                *outcome = Outcome::Failed(
+                    "only its standby has its newest writes; see `swarmctl doctor`".to_owned(),
+                );
             }
         }
         writer.finish()?;
         Ok(results)
     }
 
-    /// Writes a volume with those that move with it.
-    async fn write_volumes(
+    /// Writes the archives of some volumes and directories.
+    async fn write_files(
         &self,
         client: &Client,
-        name: &str,
+        part: &Part<'_>,
         writer: &mut Writer<impl Write>,
         results: &mut Results,
     ) -> Result<(), Error> {
-        let request = ExportFrozenVolumesRequest {
-            name: name.to_owned(),
-            together: true,
-            pause: self.pause.and_then(|pause| pause.try_into().ok()),
-            ..Default::default()
+        let pause = self.pause.and_then(|pause| pause.try_into().ok());
+        let request = ExportVolumesRequest {
+            names: part.names.clone(),
+            pause,
+            standby_id: match part.source {
+                Source::Standby(standby) => standby.id.clone(),
+                _ => String::new(),
+            },
         };
-        let mut answers = ExportsClient::new(client.channel())
-            .export_frozen_volumes(request)
-            .await?
-            .into_inner();
+        let is_plain =
+            request.standby_id.is_empty() && !part.names.iter().any(|name| is_directory(name));
+        let mut answers = match inventory::stub(client).export_volumes(request).await {
+            // An older leader sends the whole group.
+            Err(status)
+                if is_plain
+                    && matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
+            {
+                let request = ExportFrozenVolumesRequest {
+                    name: part.names[0].clone(),
+                    together: true,
+                    pause,
+                    ..Default::default()
+                };
+                let mut exports = ExportsClient::new(client.channel());
+                let answers = exports.export_frozen_volumes(request).await?.into_inner();
+                let convert = answers.map_ok(|answer| ExportVolumesResponse {
+                    name: answer.name,
+                    data: answer.chunk.unwrap_or_default().data,
+                    pause: None,
+                });
+                convert.boxed()
+            }
+            answers => answers?.into_inner().boxed(),
+        };
         let mut names = Vec::new();
-        while let Some(answer) = answers.message().await? {
+        while let Some(answer) = answers.try_next().await? {
             if !answer.name.is_empty() {
                 // A second attempt would continue the parts of the first.
-                results.insert(
-                    answer.name.clone(),
-                    "the export of its group has failed".to_owned(),
-                );
+                let failed = Outcome::Failed("the export of its group has failed".to_owned());
+                results.volumes.insert(answer.name.clone(), failed);
                 writer.begin(Item::Volume(answer.name.clone()))?;
                 names.push(answer.name);
             }
-            writer.write(&answer.chunk.unwrap_or_default().data)?;
+            (results.details.pauses)
+                .extend(answer.pause.map(|pause| (part.names[0].clone(), pause)));
+            writer.write(&answer.data)?;
         }
-        results.extend(names.into_iter().map(|name| (name, String::new())));
+        (results.volumes).extend(names.into_iter().map(|name| (name, Outcome::Stored(None))));
         Ok(())
     }
 }
 
-/// Fails while a restore has not brought all volumes back. The newest backup would then be one without them.
-async fn check_restored(client: &Client) -> Result<(), Error> {
+/// Fails while a restore has not brought all data back. The newest backup would then be one without it.
+async fn check_restored(client: &Client, nodes: &[Node], coverage: &Coverage) -> Result<(), Error> {
     let records = resources::list::<VolumeRecord>(client).await?;
     let records = Vec::from_iter(records.into_iter().map(|(_, record)| record));
-    let nodes = client
-        .control()
-        .list_nodes(ListNodesRequest::default())
-        .await?
-        .into_inner()
-        .nodes;
-    let mut missing = successors::missing(&records, &nodes)
+    let mut missing = successors::missing(&records, nodes)
         .into_iter()
         .map(|(record, _)| record);
-    match missing.find(|record| !record.services.is_empty() && !is_directory(&record.name)) {
+    match missing.find(|record| !record.services.is_empty() && coverage.covers(&record.name)) {
         None => Ok(()),
         Some(VolumeRecord { name, .. }) => Err(Error::Run(format!(
             "the volume {name} is not restored yet; finish `swarmctl cluster setup --restore`, or give it up with `swarmctl volume use {name} --empty --node NODE`"
@@ -293,54 +396,18 @@ fn of_cluster(result: Result<(), Error>) -> Result<Option<String>, Error> {
     }
 }
 
-/// Returns the names of the volumes with data of their own, and warns of the data that an export cannot have.
-fn wanted(session: &mut Session<'_>, account: &Account) -> Result<BTreeSet<String>, Error> {
-    let (mut names, mut others, mut idle) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for copy in &account.volumes {
-        let is_unused = copy
-            .record
-            .as_ref()
-            .is_none_or(|record| Role::of(record) != Role::Primary);
-        let was_never_created = CopyState::of(copy) == CopyState::Missing && copy.users.is_empty();
-        let place = format!("{} on {}", copy.name, account.node_name(&copy.node_id));
-        let has_files = copy.stored.as_ref().is_some_and(|stored| !stored.empty);
-        match copy.main && !is_directory(&copy.name) {
-            _ if has_files
-                && matches!(
-                    CopyState::of(copy),
-                    CopyState::Outdated | CopyState::Untracked
-                ) =>
-            {
-                idle.push(place)
-            }
-            _ if is_unused || was_never_created => {}
-            true => _ = names.insert(copy.name.clone()),
-            false => others.push(place),
-        }
-    }
-    if !others.is_empty() {
-        session.print_warnings(&[format!(
-            "an export has no directories of the host, and no volumes of which each node has its own; back these up yourself: {}",
-            others.join(", ")
-        )])?;
-    }
-    if !idle.is_empty() {
-        session.print_warnings(&[format!(
-            "an export has no copies that `swarmctl volume ls` calls outdated or not tracked: {}",
-            idle.join(", ")
-        )])?;
-    }
-    Ok(names)
-}
-
 /// Records for all volumes with data that the archive was not stored. Nobody may read the output of a nightly export.
 async fn note_failure(client: &Client, error: &Error, began: SystemTime) -> Result<(), Error> {
     let copies = resources::list::<VolumeRecord>(client)
         .await?
         .into_iter()
         .map(|(_, copy)| copy);
-    let copies = copies.filter(|copy| Role::of(copy) == Role::Primary && !is_directory(&copy.name));
-    let results = Results::from_iter(copies.map(|copy| (copy.name, error.to_string())));
+    let objects = Objects::read(client).await?;
+    let coverage = Coverage::of(&objects.services, &objects.nodes);
+    let copies =
+        copies.filter(|copy| Role::of(copy) == Role::Primary && coverage.covers(&copy.name));
+    let results =
+        BTreeMap::from_iter(copies.map(|copy| (copy.name, Outcome::Failed(error.to_string()))));
     resources::change(client, BACKUPS, None, |record| {
         note(record, &results, began, None)
     })
@@ -349,13 +416,22 @@ async fn note_failure(client: &Client, error: &Error, began: SystemTime) -> Resu
 }
 
 /// Records an export. One by hand leaves the warning of a regular one as it is.
-fn note(record: &mut BackupRecord, results: &Results, began: SystemTime, due: Option<SystemTime>) {
+fn note(
+    record: &mut BackupRecord,
+    results: &BTreeMap<String, Outcome>,
+    began: SystemTime,
+    due: Option<SystemTime>,
+) {
     record.volumes.retain(|name, _| results.contains_key(name));
-    for (name, error) in results {
+    for (name, outcome) in results {
         let backup = record.volumes.entry(name.clone()).or_default();
-        backup.error = error.chars().take(400).collect();
-        if error.is_empty() {
-            (backup.time, backup.due) = (Some(began.into()), due.map(Into::into).or(backup.due));
+        match outcome {
+            Outcome::Failed(error) => backup.error = error.chars().take(400).collect(),
+            Outcome::Stored(time) => {
+                backup.error.clear();
+                backup.time = time.or(Some(began.into()));
+                backup.due = due.map(Into::into).or(backup.due);
+            }
         }
     }
 }
@@ -368,11 +444,10 @@ mod tests {
     fn only_a_stored_volume_gets_a_new_time() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let results = |pairs: &[(&str, &str)]| {
-            Results::from_iter(
-                pairs
-                    .iter()
-                    .map(|&(name, error)| (name.into(), error.into())),
-            )
+            BTreeMap::from_iter(pairs.iter().map(|&(name, error)| match error {
+                "" => (name.into(), Outcome::Stored(None)),
+                error => (name.into(), Outcome::Failed(error.into())),
+            }))
         };
         let mut record = BackupRecord::default();
         note(

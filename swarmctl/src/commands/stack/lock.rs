@@ -25,7 +25,7 @@ pub(crate) fn user() -> String {
 }
 
 /// Runs `work` with the lock of a stack. A signal ends it, and releases the lock too.
-pub(super) async fn with_lock<T>(
+pub(crate) async fn with_lock<T>(
     session: &mut Session<'_>,
     client: &Client,
     stack: &str,
@@ -54,7 +54,7 @@ pub(super) async fn with_lock<T>(
 }
 
 /// Prints an event. `width` is that of the longest name of a service.
-pub(super) fn print(session: &mut Session<'_>, stack: &str, width: usize, event: Event) {
+pub(crate) fn print(session: &mut Session<'_>, stack: &str, width: usize, event: Event) {
     // A deploy must not stop halfway because nobody reads its progress.
     let _ = match event {
         Event::Locked(user) => session.print_line(&format!(

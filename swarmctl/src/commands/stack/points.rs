@@ -1,7 +1,10 @@
 //! The part of a deploy that concerns the second copies of its data.
 
 use skep_client::Client;
-use skep_model::{labels::STANDBY, volume::directory::is_directory};
+use skep_model::{
+    labels::{BACKUP_INCLUDE, STANDBY},
+    volume::directory::is_directory,
+};
 use skep_stack::{copies, planner::Planned, points};
 
 use crate::{
@@ -44,6 +47,12 @@ pub(super) fn name_single_copies(
         true => "use named volumes instead of host directories, give",
         false => "give",
     };
+    let include = match names.iter().any(|name| is_directory(name)) {
+        true => {
+            format!(" A backup has a host directory only if the label {BACKUP_INCLUDE} names it.")
+        }
+        false => String::new(),
+    };
     let more = if names.len() > MAX_NAMED {
         " and more"
     } else {
@@ -52,7 +61,7 @@ pub(super) fn name_single_copies(
     names.truncate(MAX_NAMED);
     session.print_line(&format!(
             "Only one server has the data of {}{more}. For a second copy, {standby} the service the label {STANDBY}=1m, \
-             and make backups with `swarmctl cluster export`.",
+             and make backups with `swarmctl cluster export`.{include}",
             names.join(", ")
         ))
 }

@@ -104,9 +104,14 @@ impl Run {
         if task.status().runtime_status.is_some() {
             logs::follow_raw(session, client, &task.id).await?;
         }
-        let task = self
-            .wait(session, client, &task.service_id, TaskState::Complete)
-            .await?;
+        let task = await_task(
+            session,
+            client,
+            &task.service_id,
+            TaskState::Complete,
+            self.timeout,
+        )
+        .await?;
         match &task.status().runtime_status {
             _ if task.status().state() == TaskState::Complete => Ok(()),
             Some(RuntimeStatus::Container(status)) if status.exit_code > 0 => Err(Error::Command(
@@ -185,40 +190,39 @@ impl Run {
             .service
             .ok_or_else(|| Error::answer("no service"))?;
         jobs.push(job.clone());
-        self.wait(session, client, &job.id, TaskState::Running)
-            .await
+        await_task(session, client, &job.id, TaskState::Running, self.timeout).await
     }
+}
 
-    /// Waits until the task of a job has this state or a later one. Tells why it waits.
-    async fn wait(
-        &self,
-        session: &mut Session<'_>,
-        client: &Client,
-        job_id: &str,
-        state: TaskState,
-    ) -> Result<Task, Error> {
-        let (start, mut told) = (Instant::now(), String::new());
-        while state > TaskState::Running || start.elapsed() < self.timeout {
-            let filters = Some(Filters {
-                service_ids: vec![job_id.to_owned()],
-                ..Default::default()
-            });
-            let found = client
-                .control()
-                .list_tasks(ListTasksRequest { filters })
-                .await?;
-            match found.into_inner().tasks.pop() {
-                Some(task) if task.status().state() >= state => return Ok(task),
-                Some(task) if ![&told, ""].contains(&&*task.status().err) => {
-                    told.clone_from(&task.status().err);
-                    session.print_line(&format!("waiting: {told}"))?;
-                }
-                _ => {}
+/// Waits until the task of a job has this state or a later one. Tells why it waits.
+pub(crate) async fn await_task(
+    session: &mut Session<'_>,
+    client: &Client,
+    job_id: &str,
+    state: TaskState,
+    limit: Duration,
+) -> Result<Task, Error> {
+    let (start, mut told) = (Instant::now(), String::new());
+    while state > TaskState::Running || start.elapsed() < limit {
+        let filters = Some(Filters {
+            service_ids: vec![job_id.to_owned()],
+            ..Default::default()
+        });
+        let found = client
+            .control()
+            .list_tasks(ListTasksRequest { filters })
+            .await?;
+        match found.into_inner().tasks.pop() {
+            Some(task) if task.status().state() >= state => return Ok(task),
+            Some(task) if ![&told, ""].contains(&&*task.status().err) => {
+                told.clone_from(&task.status().err);
+                session.print_line(&format!("waiting: {told}"))?;
             }
-            sleep(LOOK).await;
+            _ => {}
         }
-        Err(Error::Run(
-            "the task has not started in time; --timeout sets this limit".to_owned(),
-        ))
+        sleep(LOOK).await;
     }
+    Err(Error::Run(
+        "the task has not started in time; --timeout sets this limit".to_owned(),
+    ))
 }

@@ -55,7 +55,7 @@ pub(crate) struct Copies {
 }
 
 /// Returns the ID of a node that the user may have named, or an empty text.
-pub(super) async fn node_id(client: &Client, node: Option<&str>) -> Result<String, Error> {
+pub(crate) async fn node_id(client: &Client, node: Option<&str>) -> Result<String, Error> {
     match node {
         Some(node) => Ok(lookup::node(client, node).await?.id),
         None => Ok(String::new()),

@@ -1,38 +1,38 @@
 //! `swarmctl cluster setup --restore`. Each step finds out whether it is done, so a repeated command continues.
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{Read, Write as _},
-    path::Path,
-};
+use std::{collections::BTreeSet, io::Write as _, path::Path, time::Duration};
 
-use futures_util::{Stream, StreamExt as _, stream};
-use skep_client::{Client, resources};
-use skep_model::{labels::RESTORED, node, volume::directory::is_directory};
+use skep_client::{Client, Objects, resources};
+use skep_model::{
+    backup::{Coverage, Treatment},
+    labels::{BACKUP_INCLUDE, RESTORED},
+    node,
+    volume::directory::is_directory,
+};
 use skep_proto::{
     skep::{
-        ClusterImage, CreateImageRequest, ImportBlobRequest, ImportLocalVolumeRequest,
-        PlanImageRequest, ResumeClusterRequest, VolumeRecord, backups_client::BackupsClient,
+        ClusterImage, CreateImageRequest, ImportBlobRequest, PlanImageRequest,
+        ResumeClusterRequest, UseLocalVolumeRequest, VolumeRecord, backups_client::BackupsClient,
     },
-    v1::{Node, RemoveNodeRequest, UpdateNodeRequest, node_status::State},
+    v1::{Node, RemoveNodeRequest, Service, UpdateNodeRequest, node_status::State},
 };
 use tempfile::NamedTempFile;
-use tokio::sync::mpsc;
-use tonic::Status;
 
 use super::successors::{missing, succeed};
 use crate::commands::user::ls::name_revived;
 use crate::{
     Error,
-    commands::Session,
+    commands::{
+        Session,
+        restore::staging::{self, Staging},
+    },
     export::{Head, Item, Reader},
     restored::REPLACES,
     servers::{Findings, QUICK, Server, View},
 };
 
-/// The largest number of bytes in a request.
-const CHUNK: usize = 256 << 10;
+/// The time in which the copy of a service must be ready for its dump. It includes the pull of the image.
+const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// An export whose first items were read.
 pub(super) struct Restore {
@@ -44,20 +44,7 @@ pub(super) struct Restore {
 
 impl Restore {
     pub async fn open(session: &mut Session<'_>, path: &Path) -> Result<Self, Error> {
-        let input: Box<dyn Read + Send> = match path == Path::new("-") {
-            true => Box::new(session.io.input.take().ok_or_else(|| {
-                Error::Usage(
-                    "there is no archive on standard input; give the file from \
-                         `swarmctl cluster export`, or redirect the input"
-                        .to_owned(),
-                )
-            })?),
-            false => Box::new(
-                File::open(path)
-                    .map_err(|error| Error::Input(format!("{}: {error}", path.display())))?,
-            ),
-        };
-        let (mut reader, mut state) = (Reader::new(input), NamedTempFile::new()?);
+        let (mut reader, mut state) = (Reader::open(session.io, path)?, NamedTempFile::new()?);
         let head = reader.head().await?;
         reader.next().await?;
         while let Some(part) = reader.part().await? {
@@ -115,37 +102,39 @@ impl Restore {
                 .await?;
             name_revived(session, client).await?;
         }
-        let nodes = View::read(client).await?.nodes;
-        while let Item::Volume(name) = item {
+        let Objects {
+            nodes, services, ..
+        } = Objects::read(client).await?;
+        let coverage = Coverage::of(&services, &nodes);
+        while item != Item::End {
+            let (names, service) = match &item {
+                Item::Volume(name) => (vec![name.clone()], None),
+                Item::Dump(name) => {
+                    let mut all = services.iter();
+                    let service = all.find(|one| one.spec().annotations().name == *name);
+                    (coverage.dumped_by(name), service)
+                }
+                _ => (Vec::new(), None),
+            };
             let records = records(client).await?;
-            if let Some((_, node)) = missing(&records, &nodes)
-                .into_iter()
-                .find(|(record, _)| record.name == name)
-            {
+            let missing = missing(&records, &nodes);
+            let successors = names.iter().map(|name| {
+                let found = missing.iter().find(|(record, _)| record.name == *name);
+                found.map(|(_, node)| *node)
+            });
+            // A repeated restore replaces nothing that it has restored before.
+            if let Some([node, ..]) = successors.collect::<Option<Vec<_>>>().as_deref() {
+                let names = names.join(", ");
                 session.print_line(&format!(
-                    "{}: restoring the volume {name}",
+                    "{}: restoring the volume {names}",
                     node::name(node)
                 ))?;
-                let first = ImportLocalVolumeRequest {
-                    name: name.clone(),
-                    node_id: node.id.clone(),
-                    ..Default::default()
-                };
-                let request = |data: Vec<u8>| ImportLocalVolumeRequest {
-                    data: data.into(),
-                    ..Default::default()
-                };
-                let import = async |requests| {
-                    client
-                        .local_volumes()
-                        .import_local_volume(requests)
-                        .await
-                        .map(drop)
-                };
-                let refusal = self.send(first, request, import).await?.err();
-                failures.extend(
-                    refusal.map(|status| format!("the volume {name}: {}", status.message())),
-                );
+                match Box::pin(self.data(session, client, &names, service, &node.id)).await {
+                    Err(error @ (Error::Client(_) | Error::Run(_))) => {
+                        failures.push(format!("the volume {names}: {error}"))
+                    }
+                    result => result?,
+                }
             }
             item = self.reader.next().await?;
         }
@@ -154,11 +143,23 @@ impl Restore {
             .into_iter()
             .filter(|(record, _)| !record.services.is_empty())
         {
-            let (name, node) = (&record.name, node::name(node));
-            failures.push(match is_directory(name) {
-                true => format!("the directory {name}: put its files on {node}, and run `swarmctl volume use {name} --node {node}`"),
-                false => format!("the volume {name}: repeat the command with an export that has it; its tasks wait"),
-            });
+            let (name, node_id, node) = (&record.name, &node.id, node::name(node));
+            match coverage.treatment(name) {
+                Some(Treatment::Excluded) => {
+                    session.print_line(&format!("{node}: {name} is excluded from backups, and starts empty"))?;
+                    let request = UseLocalVolumeRequest {
+                        name: name.clone(),
+                        node_id: node_id.clone(),
+                        empty: true,
+                    };
+                    let refusal = client.local_volumes().use_local_volume(request).await.err();
+                    failures.extend(refusal.map(|status| format!("the volume {name}: {}", status.message())));
+                }
+                None => failures.push(format!(
+                    "the directory {name}, which no label {BACKUP_INCLUDE} names: put its files on {node}, and run `swarmctl volume use {name} --node {node}`"
+                )),
+                Some(_) => failures.push(format!("the volume {name}: repeat the command with an export that has it; its tasks wait")),
+            }
         }
         match failures.is_empty() {
             true => Ok(()),
@@ -167,6 +168,36 @@ impl Restore {
                 failures.join("\n  ")
             ))),
         }
+    }
+
+    /// Restores the present item: the dump of a service, or else the files of the volume or directory `name`.
+    async fn data(
+        &mut self,
+        session: &mut Session<'_>,
+        client: &Client,
+        name: &str,
+        dumped: Option<&Service>,
+        node_id: &str,
+    ) -> Result<(), Error> {
+        let (reader, mut staging) = (&mut self.reader, Staging::new(client));
+        let staged = match dumped {
+            Some(service) => {
+                staging
+                    .add_dump(session, reader, service, node_id, START_TIMEOUT)
+                    .await
+            }
+            None if is_directory(name) => staging.add_files(reader, name, node_id).await,
+            None => return staging::import(client, reader, name, node_id).await,
+        };
+        let kept = async {
+            staged?;
+            staging.install("").await
+        }
+        .await;
+        staging.finish(session).await?;
+        let warn =
+            |kept: String| format!("the server had other files in {name}; they are in {kept} now");
+        session.print_warnings(&Vec::from_iter(kept?.into_iter().map(warn)))
     }
 
     /// Stores the images that no node has. Returns the item after their parts.
@@ -209,7 +240,7 @@ impl Restore {
                     ..Default::default()
                 };
                 let import = async |requests| client.images().import_blob(requests).await.map(drop);
-                match self.send(first, request, import).await? {
+                match self.reader.send(first, request, import).await? {
                     Ok(()) => _ = stored.insert(digest),
                     Err(status) => failures.push(format!(
                         "the part {digest} of an image: {}",
@@ -241,30 +272,6 @@ impl Restore {
                 .await?;
         }
         Ok(item)
-    }
-
-    /// Sends the present item in a call. The inner error is that of the cluster.
-    async fn send<T: Send + 'static>(
-        &mut self,
-        first: T,
-        request: impl Fn(Vec<u8>) -> T,
-        call: impl AsyncFnOnce(std::pin::Pin<Box<dyn Stream<Item = T> + Send>>) -> Result<(), Status>,
-    ) -> Result<Result<(), Status>, Error> {
-        let (sender, mut unread) = mpsc::channel(2);
-        let requests =
-            stream::iter([first]).chain(stream::poll_fn(move |context| unread.poll_recv(context)));
-        let feed = async {
-            let sender = sender;
-            while let Some(part) = self.reader.part().await? {
-                for chunk in part.chunks(CHUNK) {
-                    // The call has the reason.
-                    let _ = sender.send(request(chunk.to_vec())).await;
-                }
-            }
-            Ok::<(), Error>(())
-        };
-        let (result, ()) = tokio::try_join!(async { Ok(call(requests.boxed()).await) }, feed)?;
-        Ok(result)
     }
 }
 
