@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::volume::{
-    self,
-    role::Role,
-    standby::point_kind::{DEPLOY, FIRST_DEPLOY},
-    starts_empty, writers,
+use skep_model::{
+    backup::{named_by, recorded_names},
+    labels::BACKUP_EXCLUDE,
+    volume::{
+        self,
+        role::Role,
+        standby::point_kind::{DEPLOY, FIRST_DEPLOY},
+        starts_empty, writers,
+    },
 };
 use skep_proto::{
     Timestamp,
@@ -144,10 +148,14 @@ pub fn of_rollback<'a>(
         .collect()
 }
 
-/// Returns the volumes and directories to which the services of a plan write, and which have no standby.
+/// Returns the volumes and directories to which the services of a plan write, and which have no standby, unless they need no backup.
 pub fn single(plan: &Plan) -> BTreeSet<String> {
     let specs = plan.steps.iter().map(|step| &step.spec);
-    &written(specs.clone()) - &replicated(specs)
+    let excluded = specs
+        .clone()
+        .flat_map(|spec| recorded_names(spec, named_by(spec, &BACKUP_EXCLUDE), &[]));
+    let wanted = &written(specs.clone()) - &BTreeSet::from_iter(excluded);
+    &wanted - &replicated(specs)
 }
 
 /// Returns the volumes and directories to which these services write, and without which they must not start.
