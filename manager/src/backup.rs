@@ -3,6 +3,7 @@
 //! A restored cluster has the label [`RESTORED`] until a user resumes it. Until then its reconcilers do not run, and
 //! nodes receive neither assignments nor endpoints. So their tasks and networks go on as they are.
 
+mod drill;
 mod service;
 
 use bytes::Bytes;
@@ -82,6 +83,21 @@ impl Backup {
             index: content.index,
             store,
         })
+    }
+
+    /// Returns the backup of a [drill](skep_model::drill) of this cluster.
+    ///
+    /// # Errors
+    /// Fails if no new CA can be generated.
+    pub fn into_drill(mut self) -> Result<Self, skep_security::Error> {
+        self.cluster_id = skep_proto::id::random();
+        drill::convert(
+            &mut self.store,
+            &self.cluster_id,
+            &RootCa::generate()?,
+            self.created_at,
+        );
+        Ok(self)
     }
 
     /// Whether the cluster has a node with this ID.

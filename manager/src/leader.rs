@@ -257,7 +257,7 @@ impl Leader {
 }
 
 /// Returns a cluster object with SwarmKit's defaults.
-fn new_cluster(id: &str, ca: &RootCa) -> Cluster {
+pub(crate) fn new_cluster(id: &str, ca: &RootCa) -> Cluster {
     let wire = |duration: Duration| WireDuration::try_from(duration).ok();
     let mut cluster = Cluster {
         id: id.to_owned(),

@@ -50,6 +50,11 @@ pub(crate) fn restore(args: Restore) -> anyhow::Result<()> {
     let key = key.map_err(|why| anyhow!("{}: {why}", args.key_file.display()))?;
     let backup = Backup::open(&read(&args.file, MAX_BACKUP)?.into(), &key);
     let backup = backup.map_err(|why| anyhow!("{}: {why}", args.file.display()))?;
+    let backup = if args.drill {
+        backup.into_drill()?
+    } else {
+        backup
+    };
     let dir = StateDir::open(&find_node::state_dir(args.state_dir)?)?;
     let (kek, given) = (
         backup.kek(),

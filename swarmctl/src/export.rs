@@ -14,7 +14,7 @@
 //! A tar header needs the size of its file, so each item is a directory with numbered parts. `tar -xO` joins them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read, Write},
     path::Path,
@@ -42,11 +42,14 @@ pub(crate) const VERSION: u32 = 2;
 pub(crate) const VOLUMES_ONLY: u32 = 1;
 
 /// The first item.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub version: u32,
     pub cluster_id: String,
     pub key: String,
+    /// The Unix times of the volumes that come from a standby, by their names.
+    #[serde(default)]
+    pub older: BTreeMap<String, i64>,
 }
 
 /// The name of an item. They come in this order.
@@ -323,6 +326,7 @@ mod tests {
             version,
             cluster_id: "ours".into(),
             key: "key".into(),
+            ..Head::default()
         };
         let mut writer = Writer::new(&mut file, &head).unwrap();
         for item in [Item::State, Item::Volume("n".repeat(255))] {

@@ -19,6 +19,7 @@
 //! This crate knows neither the store nor the executors, and does not connect to managers.
 
 pub mod bridge;
+pub mod containment;
 mod driver;
 mod echo;
 mod files;

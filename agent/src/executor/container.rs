@@ -5,7 +5,7 @@ pub(crate) mod files;
 
 use std::{collections::HashMap, sync::Arc};
 
-use skep_model::{labels::STACK, link_local};
+use skep_model::{drill, labels::STACK, link_local};
 use skep_proto::v1::{self, task_spec::Runtime};
 
 use super::{Failure, local::resources};
@@ -47,12 +47,26 @@ pub(crate) fn is_isolated(task: &v1::Task) -> bool {
     task.networks.is_empty() && task.service_annotations().labels.contains_key(STACK)
 }
 
-/// Takes raw sockets from a task that must not reach link-local addresses, because they bypass the rules for that.
+/// Takes raw sockets from a task whose connections are restricted, because they bypass the rules for that.
+///
+/// A task of a drill also gets the variable that says so, and sends its logs nowhere.
 pub(crate) fn confine(mut task: Arc<v1::Task>) -> Arc<v1::Task> {
-    if link_local::is_blocked(&task)
+    let is_drill = drill::allowed(&task).is_some();
+    if is_drill {
+        let task = Arc::make_mut(&mut task);
+        (task.log_driver, task.spec_mut().log_driver) = (None, None);
+    }
+    if (is_drill || link_local::is_blocked(&task))
         && let Some(Runtime::Container(spec)) = &mut Arc::make_mut(&mut task).spec_mut().runtime
     {
         spec.capability_drop.push("CAP_NET_RAW".to_owned());
+        if is_drill {
+            spec.capability_add
+                .retain(|name| !name.to_uppercase().ends_with("NET_RAW"));
+            spec.env
+                .retain(|entry| entry.split('=').next() != drill::VARIABLE.split('=').next());
+            spec.env.push(drill::VARIABLE.to_owned());
+        }
     }
     task
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_client::{Client, inventory};
-use skep_model::{labels::STOPPED, volume::account::Account};
+use skep_model::{labels::STOPPED, placement::NOWHERE, volume::account::Account};
 use skep_proto::v1::{Service, ServiceSpec, service_spec::Mode};
 use skep_proto_internal::inventory::InventoryDepth;
 
@@ -12,9 +12,6 @@ use crate::{
     plan::runs_in_deploy, remove, replication::replicated, rights, rollout, rules::empty_start,
     step::ignore_kept,
 };
-
-/// A constraint that no node meets. It stops a service that has no number of replicas.
-const NOWHERE: &str = "node.id==stopped";
 
 /// The change of running services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -228,6 +228,15 @@ pub fn named_by<'a>(spec: &'a ServiceSpec, label: &Label<Vec<String>>) -> Vec<&'
         .collect()
 }
 
+/// Returns the names of the recorded volumes and directories to which a service writes.
+pub fn written_names(spec: &ServiceSpec) -> BTreeSet<String> {
+    recorded_names(
+        spec,
+        mounts(spec).filter(|mount| !mount.readonly).collect(),
+        &[],
+    )
+}
+
 /// Returns the names under which the cluster records some mounts of a service, for all of its slots and nodes.
 pub fn recorded_names(spec: &ServiceSpec, mounts: Vec<&Mount>, nodes: &[Node]) -> BTreeSet<String> {
     let Some(own) = container(spec.task()).filter(|_| !mounts.is_empty()) else {

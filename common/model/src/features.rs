@@ -91,6 +91,9 @@ pub const HOOKS: Feature = Feature("hooks");
 /// The node exports host directories, and installs the temporary volumes of a restore. As a leader, it asks for both.
 pub const RESTORES: Feature = Feature("restores");
 
+/// The node isolates the tasks of a [drill](crate::drill).
+pub const DRILLS: Feature = Feature("drills");
+
 /// As a leader, the node issues the certificates of private domains, and orders none for them.
 pub const PRIVATE_DOMAINS: Feature = Feature("private-domains");
 
@@ -137,6 +140,7 @@ pub const ALL: &[Feature] = &[
     PREVIEWS,
     HOOKS,
     RESTORES,
+    DRILLS,
     CHATS,
     PRIVATE_DOMAINS,
     GROWTH,

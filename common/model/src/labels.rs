@@ -6,6 +6,7 @@ mod devices;
 pub(crate) mod domain;
 mod hooks;
 pub(crate) mod link_local;
+pub(crate) mod repository;
 pub(crate) mod schedule;
 pub mod scoped;
 pub(crate) mod socket;
@@ -20,6 +21,7 @@ use self::{
     address::Address,
     domain::Domain,
     link_local::Block,
+    repository::Repository,
     schedule::{Concurrency, Missed},
     scoped::{Allow, CheckPath, Password, Port, Scheme, Scope, Scoped},
     socket::Socket,
@@ -196,6 +198,8 @@ settings! {
         "An export also copies these host directories.";
     BACKUP_EXCLUDE: Vec<String> = "skep.backup.exclude", Service,
         "These mounts need no backup. They are empty after a restore on new servers.";
+    USES_REPOSITORY: bool = "skep.backup.repository", Service,
+        "The service restores its data from a repository of its own, which it may reach in [a drill](drills.md#databases-with-their-own-repository).";
     UNLESS_WRITTEN: bool = "skep.update.unless-written", Service,
         "After a write to an uploaded directory, a failed update pauses and is not undone. A deploy sets it.";
     IMAGE_FACTS: String = "skep.image", Service,
@@ -249,6 +253,8 @@ settings! {
         "The containers of these stacks reach no [link-local addresses](users.md#link-local-addresses).";
     LINK_LOCAL_STACKS: Vec<String> = "skep.link-local.allow", Cluster,
         "The containers of these stacks reach link-local addresses all the same. A name can end with `*`.";
+    DRILL_REPOSITORIES: Vec<Repository> = "skep.drill.repositories", Cluster,
+        "In a drill, the services with `skep.backup.repository` may reach these addresses. `cluster setup --repository` sets it.";
     ADDRESS: IpAddr = "skep.data-path-addr", Node,
         "Other nodes reach the overlay networks of the node at this address instead of its usual one.";
     LOG_SPACE: Size = "skep.logs.space", Node,

@@ -12,6 +12,7 @@ pub mod compose;
 pub mod constraint;
 pub mod disk_fault;
 pub mod docker_socket;
+pub mod drill;
 pub mod exec;
 pub mod executor;
 pub mod features;

@@ -10,6 +10,9 @@ use skep_proto::v1::{Node, Service};
 
 use crate::constraint::{Subject, go_architecture};
 
+/// A constraint that no node meets. It stops a service that has no number of replicas.
+pub const NOWHERE: &str = "node.id==stopped";
+
 /// The maximum length in bytes of a rule label, and of a text that is matched against a pattern. The time for a match
 /// can grow with the product of the two lengths.
 const MAX_LENGTH: usize = 1024;

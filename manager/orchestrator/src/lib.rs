@@ -21,6 +21,7 @@ mod abandoned;
 pub mod agents;
 mod allocator;
 pub mod dirty;
+pub mod drill;
 pub mod driver;
 mod enforcer;
 pub mod extensions;

@@ -2,6 +2,7 @@
 
 mod compose;
 mod conflicts;
+mod drills;
 mod endings;
 mod health;
 mod images;

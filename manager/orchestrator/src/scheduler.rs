@@ -399,6 +399,7 @@ impl Scheduler {
             if self.ledger.record(view.snapshot, &mut assigned, plan) {
                 require_lease(view.snapshot, &mut assigned);
                 crate::link_local::mark(view.snapshot, &mut assigned);
+                crate::drill::mark(view.snapshot, &mut assigned);
                 plan.update(assigned);
                 self.sides.assign(&task, &node);
                 self.assigned.push((task, NodeId::of(&node).clone()));

@@ -8,6 +8,7 @@
 //!   wrong, and the schedule continues from the present.
 //! - The record is not part of the spec. A change of the spec neither starts nor stops a run.
 //! - A scheduled job gets tasks only while a run is open.
+//! - A drill starts no run.
 //! - A record that a newer version has written is never changed. So its job gets no run until such a version leads.
 
 pub(crate) mod record;
@@ -28,6 +29,7 @@ use self::record::{Stored, open_run};
 pub(crate) use self::requests::resume;
 pub use self::requests::{check_writable, is_running, store};
 use crate::{
+    drill::is_drill,
     extensions,
     facts::changed,
     reconciler::{Plan, Reconciler, Trigger, View, Write},
@@ -62,6 +64,9 @@ impl Reconciler for Schedules {
     }
 
     fn plan(&mut self, view: &View<'_>) -> Plan {
+        if is_drill(view.snapshot) {
+            return Plan::default();
+        }
         let mut ids = self.concerned(view).unwrap_or_else(|| {
             self.wakes.clear();
             let services = view.snapshot.all::<Service>().map(|it| &*it.id);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use redact::redacted;
+use skep_model::drill::{self, DRILL};
 use skep_model::validate;
 use skep_orchestrator::networks::policy::Policy;
 use skep_proto::{Timestamp, v1::*};
@@ -85,6 +86,11 @@ pub(super) async fn update(
         return Err(skep_store::Error::OutOfSequence.into());
     }
     validate::limits::cluster(&spec, decided_on.spec())?;
+    if spec.annotations().labels.get(DRILL).map(String::as_str) != drill::original(&decided_on) {
+        return Err(ApiError::FailedPrecondition(format!(
+            "the label {DRILL} cannot be changed; only `swarmctl cluster setup --restore` makes a drill, or a real cluster"
+        )));
+    }
     let root_ca = root::desired(control, &decided_on, &spec).await?;
     let cluster = control
         .store

@@ -1,6 +1,7 @@
 //! Runs a scheduled job at the request of a user.
 
 use skep_model::{
+    drill,
     labels::{RESTORED, SCHEDULE},
     schedule::is_scheduled,
 };
@@ -48,6 +49,12 @@ fn run_in(tx: &mut Tx, request: &RunJobRequest) -> Result<JobRun, ApiError> {
              cluster resume`"
                 .to_owned(),
         );
+    }
+    if tx
+        .find::<Cluster>(By::All)
+        .any(|cluster| drill::original(cluster).is_some())
+    {
+        return refuse("this cluster is a drill, which runs no cron job".to_owned());
     }
     schedules::check_writable(tx, &service)?;
     if !request.replace && schedules::is_running(tx, &service) {

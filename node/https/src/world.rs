@@ -9,6 +9,7 @@ use std::{
 
 use skep_client::https::{Certificate, secrets::Content};
 use skep_model::{
+    drill,
     https::{self, Domain, PROXY, SETTINGS},
     labels::{RESTORED, STACK},
     resource::{self, Record},
@@ -98,7 +99,7 @@ pub(crate) struct World {
     pub replicas: usize,
     /// Whether the proxy waits for `https switch` to get that port.
     pub lacks_port_80: bool,
-    /// Whether it is a restored cluster that has not been resumed. It may be a drill beside the real one.
+    /// Whether it is a restored cluster that has not been resumed, or a drill. Its original may still run.
     pub is_restored: bool,
 }
 
@@ -230,9 +231,10 @@ impl Reader {
                 })
                 .count(),
             lacks_port_80,
-            is_restored: snapshot
-                .all::<Cluster>()
-                .any(|cluster| cluster.spec().annotations().labels.contains_key(RESTORED)),
+            is_restored: snapshot.all::<Cluster>().any(|cluster| {
+                cluster.spec().annotations().labels.contains_key(RESTORED)
+                    || drill::original(cluster).is_some()
+            }),
             settings,
         })
     }

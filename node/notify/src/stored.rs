@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::SystemTime};
 
 use skep_model::{
+    drill,
     labels::RESTORED,
     notify::SETTINGS,
     resource::{self, Kind, Record},
@@ -25,10 +26,12 @@ fn all<K: Kind>(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Resource>> {
     snapshot.find(By::name_prefix(&resource::name::<K>("")))
 }
 
-/// A restored cluster has no receivers until it is resumed. It may be a drill beside the real one.
+/// A restored cluster has no receivers until it is resumed, because its original may still run. A drill never has any.
 pub(crate) fn settings(snapshot: &Snapshot) -> NotifySettings {
-    let is_restored =
-        |cluster: &Arc<Cluster>| cluster.spec().annotations().labels.contains_key(RESTORED);
+    let is_restored = |cluster: &Arc<Cluster>| {
+        cluster.spec().annotations().labels.contains_key(RESTORED)
+            || drill::original(cluster).is_some()
+    };
     let found = record::<NotifySettings>(snapshot, SETTINGS);
     let found = found.filter(|_| !snapshot.all().any(is_restored));
     found.as_deref().cloned().unwrap_or_default()

@@ -24,6 +24,9 @@ pub struct Restore {
     /// Continue even if the node has a Raft log, or belongs to another cluster. Its log and certificate are set aside.
     #[arg(short, long)]
     pub force: bool,
+    /// Make a drill: a cluster with a new identity, which runs no cron job and whose tasks reach nothing outside.
+    #[arg(long, conflicts_with = "force")]
+    pub drill: bool,
     /// The file that `swarmctl cluster backup` has written.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,

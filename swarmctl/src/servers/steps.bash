@@ -280,8 +280,11 @@ step_install() {
     systemctl daemon-reload
 }
 
-# Stores the key $1 of the received backup. The next start then restores that.
-step_key() { (umask 077 && printf '%s\n' "$1" >$work/backup.key); }
+# Stores the key $1 of the received backup. The next start then restores that, as a drill if $2 says so.
+step_key() {
+    [ "$2" != drill ] || touch $work/drill
+    (umask 077 && printf '%s\n' "$1" >$work/backup.key)
+}
 
 # Removes the settings whose names match $1, and stores the lines of settings that follow.
 store() {
@@ -310,8 +313,10 @@ step_start() {
     # These files keep a node that has left its cluster from joining with the same token.
     rm -f $marker "$(setting SWARM_STATE_DIR /var/lib/swarmd)/joined"
     if [ -e $work/backup.key ]; then
+        local flags=()
+        [ ! -e $work/drill ] || flags=(--drill)
         "$(program)" restore --state-dir "$(setting SWARM_STATE_DIR /var/lib/swarmd)" --key-file $work/backup.key \
-            $work/cluster.backup >$work/restored
+            "${flags[@]}" $work/cluster.backup >$work/restored
     fi
     systemctl reset-failed swarmd.service 2>/dev/null || true
     systemctl enable --quiet --now swarmd.service

@@ -58,7 +58,7 @@ RECIPES = {
         {"Cmd": ["sh", "-ec", POSTGRES], "Volumes": {"/var/lib/postgresql/data": {}}, "StopSignal": "SIGINT"},
         "ln -sfr usr/lib/postgresql/*/bin/{pg_isready,pg_dumpall,psql} usr/bin",
     ),
-    "sqlite:3": Recipe("sqlite3 bash coreutils tar"),
+    "sqlite:3": Recipe("sqlite3 bash dash coreutils tar"),
     "django:3": Recipe("python3-django python3-psycopg2 python3-redis celery gunicorn"),
     "etcd:3": Recipe("etcd-server etcd-client", {"Cmd": ["etcd"]}),
 }

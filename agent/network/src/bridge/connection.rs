@@ -24,6 +24,7 @@ use super::{
     relays::{self, Relays},
 };
 use crate::{
+    containment::Containment,
     files,
     kernel::{
         namespace::{self, inside},
@@ -57,6 +58,9 @@ pub struct Request {
     /// Whether it must not reach [link-local addresses](link_local).
     #[serde(default)]
     pub blocks_link_local: bool,
+    /// Present if it belongs to a drill.
+    #[serde(default)]
+    pub containment: Option<Containment>,
 }
 
 /// The network settings of a container. They are stored in its directory while it exists.
@@ -134,6 +138,16 @@ impl Request {
         if self.blocks_link_local {
             link_local::block(&file).map_err(failed)?;
         }
+        let mut names = Vec::new();
+        if let Some(containment) = &self.containment {
+            containment.apply(&file).map_err(failed)?;
+            names.extend(
+                containment
+                    .allowed
+                    .iter()
+                    .map(|one| (one.address.ip(), &one.host)),
+            );
+        }
         let mut connection = None;
         if let Some(bridge) = &self.bridge {
             let name = bridge.name.clone();
@@ -155,12 +169,14 @@ impl Request {
             .as_ref()
             .filter(|_| !has_overlays)
             .map(|it| &it.address);
-        for address in self.overlays.iter().chain(on_bridge) {
+        let own = self.overlays.iter().chain(on_bridge);
+        names.extend(own.map(|address| ((*address).into(), &self.hostname)));
+        for (address, name) in names {
             let hosts = File::options()
                 .append(true)
                 .open(bundle.join("etc").join("hosts"));
             hosts
-                .and_then(|mut hosts| writeln!(hosts, "{address}\t{}", self.hostname))
+                .and_then(|mut hosts| writeln!(hosts, "{address}\t{name}"))
                 .map_err(failed)?;
         }
         Ok(Namespace {

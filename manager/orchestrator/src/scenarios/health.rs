@@ -31,7 +31,7 @@ pub(super) fn stall(world: &mut World, id: &str) {
     report(world, id, NODE_DISK, Some("stalled /var/lib/swarmd"));
 }
 
-fn set(world: &mut World, name: &str, value: &str) {
+pub(super) fn set(world: &mut World, name: &str, value: &str) {
     world.change::<Cluster>("cluster", |cluster| {
         cluster
             .spec_mut()

@@ -20,6 +20,7 @@ use super::{
     spread,
 };
 use crate::{
+    drill::Isolation,
     ids::{NodeId, ServiceId},
     link_local,
     networks::{
@@ -43,6 +44,7 @@ pub(super) enum Filter {
     Overlay,
     Version,
     LinkLocal,
+    Drill,
     Volume,
     HostPort,
     MaxReplicas,
@@ -52,7 +54,7 @@ pub(super) enum Filter {
 }
 
 impl Filter {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Available,
         Self::Ready,
         Self::DiskFault,
@@ -65,6 +67,7 @@ impl Filter {
         Self::Overlay,
         Self::Version,
         Self::LinkLocal,
+        Self::Drill,
         Self::Volume,
         Self::HostPort,
         Self::MaxReplicas,
@@ -96,6 +99,7 @@ impl Filter {
                 executor::STOP_WHEN_ISOLATED
             )),
             Self::LinkLocal => on("no current swarmd to block link-local addresses"),
+            Self::Drill => on("the drill cannot isolate the task"),
             Self::Volume => on("an outdated or busy copy of a volume"),
             Self::HostPort => on("host-mode port already in use"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
@@ -155,6 +159,7 @@ pub(super) struct Needs {
     home: Home,
     stops_when_isolated: bool,
     blocks_link_local: bool,
+    isolation: Isolation,
     /// The nodes whose copies of its volumes it must not use.
     closed: Vec<NodeId>,
     /// Whether its slot or its data has chosen the node.
@@ -170,6 +175,7 @@ impl Needs {
             label_rules: LabelRules::of(task, snapshot),
             networks: Demands::of_task(Policy::of(snapshot), task),
             blocks_link_local: link_local::must_block(snapshot, task),
+            isolation: Isolation::of(snapshot, task),
             ..Self::of(task)
         }
     }
@@ -197,6 +203,7 @@ impl Needs {
             stops_when_isolated: (task.service_annotations().labels)
                 .contains_key(executor::STOP_WHEN_ISOLATED),
             blocks_link_local: false,
+            isolation: Isolation::Unneeded,
             closed: Vec::new(),
             is_pinned: false,
             needs_room: false,
@@ -293,6 +300,7 @@ impl Needs {
             Filter::Overlay => self.overlay_obstacle(&info.node).is_none(),
             Filter::Version => !(self.stops_when_isolated && ISOLATION.needs_upgrade(&info.node)),
             Filter::LinkLocal => !self.blocks_link_local || RESERVES.is_on(&info.node),
+            Filter::Drill => self.isolation.is_given_by(&info.node),
             Filter::Volume => !self.closed.contains(info.id()),
             Filter::HostPort => info.has_ports(&self.host_ports),
             Filter::MaxReplicas => {

@@ -16,6 +16,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use skep_client::{Client, Objects, inventory, lookup, resources};
 use skep_model::{
     backup::Coverage,
+    drill,
     volume::{
         account::{Fault, Newest},
         directory::is_directory,
@@ -197,6 +198,12 @@ impl Export {
         out: &mut (dyn Write + Send),
         failures: &mut Vec<String>,
     ) -> Result<Results, Error> {
+        let cluster = lookup::cluster(client, "default").await?;
+        if drill::original(&cluster).is_some() {
+            return Err(Error::Usage(
+                "this cluster is a drill, whose export could be mistaken for a backup of production; choose another context".to_owned(),
+            ));
+        }
         let Objects {
             nodes, services, ..
         } = Objects::read(client).await?;
@@ -216,7 +223,6 @@ impl Export {
         }
         session.print_warnings(&warnings)?;
 
-        let cluster_id = lookup::cluster(client, "default").await?.id;
         let mut backups = BackupsClient::new(client.channel());
         let mut state = backups
             .create_backup(CreateBackupRequest::default())
@@ -235,8 +241,9 @@ impl Export {
                 } else {
                     VERSION
                 },
-                cluster_id,
+                cluster_id: cluster.id,
                 key,
+                older: plan::standby_times(&parts),
             },
         )?;
         writer.begin(Item::State)?;

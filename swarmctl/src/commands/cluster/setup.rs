@@ -3,6 +3,7 @@
 mod addresses;
 mod context;
 mod defaults;
+mod drill;
 mod encryption;
 mod moved;
 mod network;
@@ -22,6 +23,7 @@ use skep_client::{
     Client,
     doctor::{is_public, mixed_versions},
 };
+use tokio::time::Instant;
 
 use crate::{
     Error,
@@ -33,6 +35,7 @@ use crate::{
     },
 };
 use addresses::{Choices, Given};
+use drill::Drill;
 use moved::Moves;
 use plan::Part;
 use restore::Restore;
@@ -78,9 +81,11 @@ pub(crate) struct Setup {
     #[arg(long)]
     no_trial: bool,
     /// Archive of `cluster export`, or - for the standard input. The servers become that cluster, with its data. Its old
-    /// servers must stay off
+    /// servers must stay off, unless you add --drill
     #[arg(long, value_name = "FILE")]
     restore: Option<PathBuf>,
+    #[command(flatten)]
+    drill: Drill,
     #[command(flatten)]
     flags: ServerFlags,
 }
@@ -95,6 +100,8 @@ struct Plan {
     view: View,
     parts: Vec<Part>,
     context: String,
+    /// Whether the cluster is a drill, or becomes one. Its context never becomes the current one.
+    is_drill: bool,
     /// The members that have got a new address.
     moves: Moves,
     /// The settings that only the first server of a new cluster gets.
@@ -102,12 +109,16 @@ struct Plan {
 }
 
 impl Setup {
-    pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+    pub(crate) async fn run(mut self, session: &mut Session<'_>) -> Result<(), Error> {
+        let began = Instant::now();
+        if self.drill.is_wanted {
+            drill::require_executor(&mut self.env)?;
+        }
         session.manager.new_context()?;
         let mut supply = Supply::find(self.flags.from.as_deref())?;
         let mut findings = Findings::default();
         let restore = match &self.restore {
-            Some(path) => Some(Restore::open(session, path).await?),
+            Some(path) => Some(Restore::open(session, path, self.drill.is_wanted).await?),
             None => None,
         };
         let mut servers = servers::open(session, &self.servers, &mut findings).await?;
@@ -137,7 +148,8 @@ impl Setup {
                 }
                 return print(session, &servers, &plan, "would join");
             }
-            self.apply(session, &mut servers, plan, restore).await
+            self.apply(session, &mut servers, plan, restore, began)
+                .await
         };
         let done = Box::pin(done).await;
         servers::close(servers).await;
@@ -198,7 +210,9 @@ impl Setup {
         let facts = Vec::from_iter(servers.iter().map(|it| &it.facts));
         let mut parts = plan::parts(&facts, &view, managers, &mut findings);
         let given = session.manager.new_context()?;
+        let is_drill = self.drill.is_wanted || skep_model::drill::original(&view.cluster).is_some();
         let target = context::Target {
+            is_drill,
             view: &view,
             is_restore: restore.is_some(),
             servers: &self.servers,
@@ -226,7 +240,7 @@ impl Setup {
             let text = "the cluster is encrypted; to change that: swarmctl cluster update --encrypt-networks=false";
             findings.error("--no-encryption", text);
         }
-        if !self.env.is_empty() && client.is_some() {
+        if !self.env.is_empty() && client.is_some() && !self.drill.is_wanted {
             let text = "members keep their settings; edit /etc/default/swarmd there";
             findings.warn("--env", text);
         }
@@ -285,6 +299,7 @@ impl Setup {
             view,
             parts,
             context,
+            is_drill,
             moves,
             founding,
         }))
@@ -295,7 +310,8 @@ impl Setup {
         session: &mut Session<'_>,
         servers: &mut [Server],
         plan: Plan,
-        restore: Option<Restore>,
+        mut restore: Option<Restore>,
+        began: Instant,
     ) -> Result<(), Error> {
         let mut installations = Vec::new();
         for server in new(servers) {
@@ -346,7 +362,11 @@ impl Setup {
             joined?;
         }
 
-        if let Some(restore) = restore {
+        if let Some(restore) = &mut restore {
+            if self.drill.is_wanted {
+                return Box::pin(self.rehearse(session, &client, servers, &plan, restore, began))
+                    .await;
+            }
             Box::pin(restore.finish(session, &client, servers)).await?;
         }
         let (is_declined, limit) = (self.no_encryption, self.flags.timeout);
@@ -363,15 +383,49 @@ impl Setup {
         session.print_warnings(&Vec::from_iter(mixed.map(|versions| {
             format!("the nodes run different versions: {versions}; run `swarmctl cluster upgrade`")
         })))?;
-        let mut note = format!(
-            "Commands now use this cluster, as the context {}.",
-            plan.context
-        );
+        let mut note = match plan.is_drill {
+            true => drill::context_note(&plan.context),
+            false => format!(
+                "Commands now use this cluster, as the context {}.",
+                plan.context
+            ),
+        };
         if view.members.len() < 3 && view.nodes.len() >= 3 {
             note += "\nIt needs three managers to survive the loss of one. `swarmctl node promote` adds managers.";
         }
         note.extend(traffic.map(|sentence| format!("\n{sentence}")));
         session.print_note(Some(note))
+    }
+
+    /// Restores the data of a drill, and reports on its applications even if some data is missing.
+    async fn rehearse(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        servers: &[Server],
+        plan: &Plan,
+        restore: &mut Restore,
+        began: Instant,
+    ) -> Result<(), Error> {
+        self.drill.allow_repositories(session, client).await?;
+        let restored = Box::pin(restore.finish(session, client, servers)).await;
+        if !matches!(restored, Ok(()) | Err(Error::Servers(_))) {
+            return restored;
+        }
+        let report = self.drill.report(
+            session,
+            client,
+            &restore.head.older,
+            &plan.context,
+            began,
+            self.flags.timeout,
+        );
+        let reported = Box::pin(report).await;
+        session.print_note(Some(drill::context_note(&plan.context)))?;
+        restored.and(reported).map_err(|error| match error {
+            Error::Servers(text) => Error::Servers(drill::in_context(&text, &plan.context)),
+            error => error,
+        })
     }
 
     /// Adds a server to the cluster, unless it has created it. Waits until its node is ready.
@@ -464,6 +518,9 @@ fn save(servers: &[Server], plan: &Plan) -> Result<(), Error> {
         &manager.ssh,
         members,
     );
+    if !plan.is_drill {
+        contexts.current = Some(plan.context.clone());
+    }
     contexts.write()
 }
 

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{
-    backup::{Coverage, Treatment, recorded_names},
+    backup::{Coverage, Treatment, written_names},
     labels::STACK,
-    service::container,
     volume::{account::Account, check_name, directory::is_directory, role::Role},
 };
 use skep_proto::v1::Service;
@@ -113,13 +112,7 @@ fn written_by(stack: &str, services: &[Service]) -> BTreeSet<String> {
         .iter()
         .map(Service::spec)
         .filter(|spec| spec.annotations().labels.get(STACK).map(String::as_str) == Some(stack));
-    own.flat_map(|spec| {
-        let mounts = container(spec.task())
-            .into_iter()
-            .flat_map(|one| &one.mounts);
-        recorded_names(spec, mounts.filter(|mount| !mount.readonly).collect(), &[])
-    })
-    .collect()
+    own.flat_map(written_names).collect()
 }
 
 #[cfg(test)]

@@ -243,6 +243,7 @@ mod tests {
                 version: VERSION,
                 cluster_id: "id".into(),
                 key: "secret".into(),
+                ..Head::default()
             },
         );
         let mut writer = Writer::new(&mut archive, &head).unwrap();

@@ -74,6 +74,20 @@ impl Stack {
             container(spec).env = vec![format!("PASSWORD={VALUE}")]
         });
         let service = create(root, web.clone()).await.unwrap();
+        let dumping = spec(name, "db", |spec| {
+            let (source, target) = (format!("{name}_rows"), "/rows".to_owned());
+            container(spec).mounts.push(Mount {
+                r#type: skep_proto::v1::mount::Type::Volume.into(),
+                source,
+                target,
+                ..Default::default()
+            });
+            skep_model::service::scale(spec, 0).unwrap();
+            let labels = [("dump", VALUE), ("restore", VALUE), ("replaces", "/rows")];
+            let labels = labels.map(|(key, value)| (format!("skep.backup.{key}"), value.into()));
+            spec.annotations_mut().labels.extend(labels);
+        });
+        create(root, dumping).await.unwrap();
         let task = cluster.running(&service.id, 1).await.remove(0).id;
         let spec = Some(NetworkSpec {
             annotations: annotations.clone(),

@@ -3,14 +3,19 @@
 use std::{
     fs::{self, File},
     io,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, ToSocketAddrs as _},
     os::unix::fs::symlink,
 };
 
-use skep_model::{compose, link_local};
+use skep_model::{
+    compose,
+    drill::{self, Repository},
+    link_local,
+};
 use skep_network::{
     Attachment, Sandbox, Upstream,
     bridge::{self, Connection, Port, Request},
+    containment::{Allowed, Containment},
 };
 use skep_proto::v1;
 use tokio::runtime::Handle;
@@ -98,6 +103,10 @@ impl OciBackend {
         setup: &ContainerSetup,
         network: Network,
     ) -> Result<(Option<Request>, Option<File>), String> {
+        let repositories = drill::allowed(&setup.task);
+        if network == Network::Host && repositories.is_some() {
+            return Err("a drill cannot isolate a task in the network of its host".to_owned());
+        }
         if network == Network::Shared {
             self.share()
                 .map_err(|error| format!("cannot share the network of another task: {error}"))?;
@@ -148,6 +157,14 @@ impl OciBackend {
             has_resolver,
             is_isolated: is_isolated(&setup.task),
             blocks_link_local: link_local::is_blocked(&setup.task),
+            containment: repositories
+                .as_deref()
+                .map(resolve)
+                .transpose()?
+                .map(|allowed| Containment {
+                    overlays: attachments.len(),
+                    allowed,
+                }),
         };
         let (Ok(networks), true) = (&self.networks, has_resolver) else {
             return Ok((Some(request), None));
@@ -174,4 +191,19 @@ impl OciBackend {
             .map_err(|error| format!("cannot connect the container to its networks: {error}"))?;
         Ok((Some(request), Some(namespace)))
     }
+}
+
+/// Returns all addresses of the repositories of a drill. Blocks.
+fn resolve(repositories: &[Repository]) -> Result<Vec<Allowed>, String> {
+    let mut allowed = Vec::new();
+    for repository @ Repository { host, port } in repositories {
+        let addresses = (&**host, *port)
+            .to_socket_addrs()
+            .map_err(|error| format!("cannot find the repository {repository}: {error}"))?;
+        allowed.extend(addresses.map(|address| Allowed {
+            host: host.clone(),
+            address,
+        }));
+    }
+    Ok(allowed)
 }

@@ -1,6 +1,6 @@
 //! Decides where an export takes each volume and host directory from. This module does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{
     backup::{Coverage, Treatment},
@@ -78,6 +78,19 @@ pub(super) fn has_only_volumes(parts: &[Part<'_>]) -> bool {
     parts.iter().all(|part| {
         !matches!(part.source, Source::Dump(_)) && !part.names.iter().any(|name| is_directory(name))
     })
+}
+
+/// Returns the Unix time of each volume that comes from a standby, by its name.
+pub(super) fn standby_times(parts: &[Part<'_>]) -> BTreeMap<String, i64> {
+    let mut times = BTreeMap::new();
+    for part in parts {
+        if let Source::Standby(standby) = part.source
+            && let Some(time) = standby.point.as_ref().and_then(|point| point.time)
+        {
+            times.extend(part.names.iter().map(|name| (name.clone(), time.seconds)));
+        }
+    }
+    times
 }
 
 /// Returns the places of the copies with files that no task uses, and that no export has.

@@ -12,6 +12,7 @@ pub(super) struct Target<'a> {
     /// Empty if the cluster does not run yet.
     pub view: &'a View,
     pub is_restore: bool,
+    pub is_drill: bool,
     /// The servers that the user has named.
     pub servers: &'a [Ssh],
     pub manager: &'a Ssh,
@@ -22,6 +23,9 @@ impl Target<'_> {
     fn owns(&self, context: &Context) -> bool {
         let view = self.view;
         let has_same_id = !view.cluster.id.is_empty() && context.cluster_id == view.cluster.id;
+        if self.is_drill {
+            return has_same_id;
+        }
         if !has_same_id && !self.is_restore {
             return context.host == self.manager.url();
         }
@@ -66,7 +70,10 @@ pub(super) fn choose(
     if let Some((name, _)) = known.find(|(_, it)| it.host.starts_with("ssh:")) {
         return Ok(name.clone());
     }
-    let name = check_name(target.manager.hostname()).unwrap_or_else(|_| "cluster".to_owned());
+    let name = match target.is_drill {
+        true => "drill".to_owned(),
+        false => check_name(target.manager.hostname()).unwrap_or_else(|_| "cluster".to_owned()),
+    };
     let (mut free, mut number) = (name.clone(), 1);
     while !is_free(&free) {
         number += 1;
@@ -75,7 +82,7 @@ pub(super) fn choose(
     Ok(free)
 }
 
-/// Makes the context `name` the current one, and adds these servers to it, by the IDs of their nodes.
+/// Adds these servers to the context `name`, by the IDs of their nodes.
 ///
 /// It keeps an earlier server only if `view` has its node.
 pub(super) fn record(
@@ -91,7 +98,6 @@ pub(super) fn record(
     context.host = manager.url().to_owned();
     context.cluster_id = cluster_id.to_owned();
     context.servers.extend(servers);
-    contexts.current = Some(name.to_owned());
 }
 
 #[cfg(test)]
@@ -126,6 +132,7 @@ mod tests {
             let target = Target {
                 view: &view,
                 is_restore: false,
+                is_drill: false,
                 servers: &servers,
                 manager: &servers[0],
             };
@@ -153,6 +160,7 @@ mod tests {
             let target = Target {
                 view,
                 is_restore: view.nodes.is_empty(),
+                is_drill: false,
                 servers: &servers,
                 manager: &servers[0],
             };
@@ -182,6 +190,20 @@ mod tests {
         labels.insert(crate::restored::REPLACES.into(), "n1".into());
         assert_eq!(name(&contexts, &resumed, None, "b").unwrap(), "b");
         assert_eq!(name(&contexts, &View::of("L"), None, "a").unwrap(), "prod");
+    }
+
+    #[test]
+    fn a_drill_takes_no_context_even_on_the_servers_of_production() {
+        let (contexts, servers) = (with_prod(), [server("root@a")]);
+        let target = Target {
+            view: &View::default(),
+            is_restore: true,
+            is_drill: true,
+            servers: &servers,
+            manager: &servers[0],
+        };
+        assert_eq!(choose(&contexts, None, &target).unwrap(), "drill");
+        assert!(choose(&contexts, Some("prod"), &target).is_err());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, io::Write as _, path::Path, time::Duration};
 use skep_client::{Client, Objects, resources};
 use skep_model::{
     backup::{Coverage, Treatment},
+    drill,
     labels::{BACKUP_INCLUDE, RESTORED},
     node,
     volume::directory::is_directory,
@@ -37,13 +38,18 @@ const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// An export whose first items were read.
 pub(super) struct Restore {
     reader: Reader,
-    head: Head,
+    pub head: Head,
+    is_drill: bool,
     /// The encrypted state of the cluster.
     state: NamedTempFile,
 }
 
 impl Restore {
-    pub async fn open(session: &mut Session<'_>, path: &Path) -> Result<Self, Error> {
+    pub async fn open(
+        session: &mut Session<'_>,
+        path: &Path,
+        is_drill: bool,
+    ) -> Result<Self, Error> {
         let (mut reader, mut state) = (Reader::open(session.io, path)?, NamedTempFile::new()?);
         let head = reader.head().await?;
         reader.next().await?;
@@ -53,6 +59,7 @@ impl Restore {
         Ok(Self {
             reader,
             head,
+            is_drill,
             state,
         })
     }
@@ -64,7 +71,17 @@ impl Restore {
                 .nodes
                 .iter()
                 .any(|node| node.spec().annotations().labels.contains_key(REPLACES));
-        if view.cluster.id != self.head.cluster_id || !has_begun {
+        let original = drill::original(&view.cluster);
+        if original.is_some() && !self.is_drill {
+            let text = "the first server is a member of a drill, which cannot become the real cluster; add --drill, or name new servers";
+            return findings.error("--restore", text);
+        }
+        let source = if self.is_drill {
+            original
+        } else {
+            Some(&*view.cluster.id)
+        };
+        if source != Some(&self.head.cluster_id) || !has_begun {
             let text = "the first server is a member of a running cluster; name new servers, or restore single volumes with `swarmctl volume import`";
             findings.error("--restore", text);
         }
@@ -78,14 +95,21 @@ impl Restore {
             .await?;
         server
             .shell
-            .run(&["key", &self.head.key], QUICK)
+            .run(
+                &[
+                    "key",
+                    &self.head.key,
+                    if self.is_drill { "drill" } else { "real" },
+                ],
+                QUICK,
+            )
             .await
             .map(drop)
     }
 
     /// Replaces the lost nodes by the servers, and brings back the images and the volumes.
     pub async fn finish(
-        mut self,
+        &mut self,
         session: &mut Session<'_>,
         client: &Client,
         servers: &[Server],

@@ -1,0 +1,185 @@
+//! `swarmctl cluster setup --restore --drill`: its flags, and the report with which it ends.
+
+mod verdict;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use clap::Args;
+use serde_json::json;
+use skep_client::{Client, Objects, lookup, reachability};
+use skep_model::{
+    backup::Coverage,
+    drill::{BACKUP_TIME, Repository},
+    executor::OCI,
+    labels::{DRILL_REPOSITORIES, USES_REPOSITORY},
+    service::is_job,
+};
+use skep_proto::v1::KeyRotation;
+use tokio::time::{Instant, sleep};
+
+use self::verdict::{Data, Verdict};
+use super::setting::Setting;
+use crate::{
+    Error,
+    commands::{Session, cluster::change},
+    output::{Format, Table, one_line},
+    servers::time_limit,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The flags of a drill.
+#[derive(Debug, Args)]
+pub(super) struct Drill {
+    /// Rehearse the restore beside the running cluster. The new cluster has its own identity, runs no cron job, and reaches
+    /// nothing outside. Your commands still go to the current context
+    #[arg(long = "drill", requires = "restore")]
+    pub is_wanted: bool,
+    /// Backup repository that the services with the label skep.backup.repository may reach in the drill. Can be repeated
+    #[arg(long, value_name = "HOST:PORT", requires = "is_wanted")]
+    repository: Vec<Repository>,
+    /// Time that the applications of the drill get to answer
+    #[arg(long, value_name = "DURATION", default_value = "30m", requires = "is_wanted", value_parser = time_limit)]
+    drill_timeout: Duration,
+}
+
+/// Gives the servers the only executor that isolates tasks.
+pub(super) fn require_executor(settings: &mut Vec<Setting>) -> Result<(), Error> {
+    let wanted = Setting::new("SWARM_EXECUTOR", OCI);
+    match settings.iter().find(|setting| setting.name == wanted.name) {
+        None => settings.push(wanted),
+        Some(given) if given.to_string() == wanted.to_string() => {}
+        Some(_) => {
+            return Err(Error::Usage(format!(
+                "only the executor {OCI} can isolate the tasks of a drill; leave out --env {}",
+                wanted.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Says how to reach a drill.
+pub(super) fn context_note(context: &str) -> String {
+    format!(
+        "Your commands still go where they went before. To look at the drill: swarmctl --context {context} service ls"
+    )
+}
+
+/// Returns a text whose commands go to the drill. As they are, they would change production.
+pub(super) fn in_context(text: &str, context: &str) -> String {
+    text.replace("swarmctl ", &format!("swarmctl --context {context} "))
+}
+
+impl Drill {
+    /// Stores the repositories, which the tasks get that start from now on.
+    pub async fn allow_repositories(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+    ) -> Result<(), Error> {
+        let list = Vec::from_iter(self.repository.iter().map(Repository::to_string)).join(",");
+        let cluster = lookup::cluster(client, "default").await?;
+        change(client, cluster, KeyRotation::default(), |spec| {
+            let labels = &mut spec.annotations_mut().labels;
+            labels.remove(DRILL_REPOSITORIES.name);
+            labels.extend(
+                (!list.is_empty()).then(|| (DRILL_REPOSITORIES.name.to_owned(), list.clone())),
+            );
+        })
+        .await?;
+        let services = Objects::read(client).await?.services;
+        let all = services.iter().map(|service| service.spec());
+        let users = all.filter(|spec| {
+            !is_job(spec) && USES_REPOSITORY.get(&spec.annotations().labels) == Some(true)
+        });
+        let users = Vec::from_iter(users.map(|spec| &*spec.annotations().name)).join(", ");
+        let warning = match (list.is_empty(), users.is_empty()) {
+            (true, false) => format!(
+                "{users} cannot restore its data without its repository; name that with --repository"
+            ),
+            (false, true) => {
+                format!("no service reaches {list}, because none has the label {USES_REPOSITORY}")
+            }
+            _ => return Ok(()),
+        };
+        session.print_warnings(&[warning])
+    }
+
+    /// Waits for the applications, and prints how they are. Fails if one that can run in a drill does not answer.
+    ///
+    /// `older` has the Unix times of the volumes that are older than the backup. The wait ends early if all remaining
+    /// services have seemed to be stuck for `grace`.
+    pub async fn report(
+        &self,
+        session: &mut Session<'_>,
+        client: &Client,
+        older: &BTreeMap<String, i64>,
+        context: &str,
+        began: Instant,
+        grace: Duration,
+    ) -> Result<(), Error> {
+        let (deadline, mut progress) = (Instant::now() + self.drill_timeout, Instant::now());
+        let mut told = String::new();
+        let (objects, verdicts) = loop {
+            let objects = Objects::read(client).await?;
+            let checks = reachability::fresh(client, Vec::new()).await?;
+            let verdicts = verdict::of_all(&objects, &checks);
+            let open = verdicts.iter().filter(|(_, verdict)| verdict.is_open());
+            let open = Vec::from_iter(open.map(|(name, _)| name.as_str())).join(", ");
+            if verdicts
+                .values()
+                .any(|verdict| *verdict == Verdict::Starting)
+            {
+                progress = Instant::now();
+            }
+            if open.is_empty() || Instant::now() >= deadline.min(progress + grace) {
+                break (objects, verdicts);
+            }
+            if open != told {
+                session.print_line(&format!("waiting for {open}"))?;
+                told = open;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+
+        let cluster = lookup::cluster(client, "default").await?;
+        let taken = cluster.spec().annotations().labels.get(BACKUP_TIME);
+        let taken: jiff::Timestamp = taken.and_then(|time| time.parse().ok()).unwrap_or_default();
+        let (coverage, now) = (
+            Coverage::of(&objects.services, &objects.nodes),
+            jiff::Timestamp::now(),
+        );
+        let mut table = Table::new(["SERVICE", "DATA", "RESULT"]);
+        for (name, verdict) in &verdicts {
+            let mut specs = objects.services.iter().map(|service| service.spec());
+            let spec = specs.find(|spec| spec.annotations().name == *name);
+            let age = |name: &str| {
+                now.as_second() - older.get(name).copied().unwrap_or(taken.as_second())
+            };
+            let data = spec.map_or(Data::None, |spec| Data::of(spec, &coverage, age));
+            let detail = in_context(&verdict.to_string(), context);
+            table.row([name.clone(), data.to_string(), one_line(&detail)]);
+            if session.format == Format::Json {
+                let row = json!({
+                    "service": name, "result": verdict.word(), "detail": detail, "dataAgeSeconds": data.age(),
+                });
+                writeln!(session.io.out, "{row}")?;
+            }
+        }
+        if session.format != Format::Json {
+            writeln!(session.io.out)?;
+            session.print_table(&table)?;
+        }
+        let time = humantime::format_duration(Duration::from_secs(began.elapsed().as_secs()));
+        let failed = verdicts.iter().filter(|(_, verdict)| verdict.is_open());
+        match Vec::from_iter(failed.map(|(name, _)| name.as_str())).join(", ") {
+            names if names.is_empty() => session.print_line(&format!(
+                "The restore of the backup from {taken} took {time}."
+            )),
+            names => Err(Error::Restore(format!(
+                "after {time}, these services from the backup of {taken} do not answer: {names}"
+            ))),
+        }
+    }
+}
