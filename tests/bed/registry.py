@@ -110,7 +110,8 @@ def _build(storage: Path) -> None:
     ledger = _layer(_python(HERE / "ledger.py"), {"ledger.py": (HERE / "ledger.py").read_text()})
     _store(storage, "ledger:1", ledger, ["python3", "-S", "/ledger.py"], "SIGINT")
     # The job of the example also runs the swarmctl of its node.
-    _store(storage, "restic:1", _layer("bin/restic lib/*/libgcc_s.so.1 lib/*/libm.so.6", {"tmp/.keep": ""}), ["restic"])
+    restic = _layer("bin/restic bin/ssh lib/*/libgcc_s.so.1 lib/*/libm.so.6", {"tmp/.keep": ""})
+    _store(storage, "restic:1", restic, ["restic"])
     nginx = _layer("sbin/nginx", {"var/lib/nginx/.keep": "", "run/.keep": ""})
     _store(storage, "nginx:1.28-alpine", nginx, ["nginx", "-g", "daemon off;"], "SIGQUIT")
     _store(storage, "redis:7-alpine", _layer("bin/redis-server"), ["redis-server", "--protected-mode", "no"])

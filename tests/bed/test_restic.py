@@ -71,3 +71,24 @@ def test_the_shop_survives_the_loss_of_one_server_and_then_of_all(bed: Bed) -> N
         wait("a healthy cluster", lambda: user.swarmctl("doctor"), pause=1)
         wait("a new standby", lambda: [it for it in user.rows("volume points") if it.get("point")])
         assert Path(directory, "repository/config").exists()
+
+
+def test_a_repository_over_sftp_is_written_and_its_damage_fails_the_job(bed: Bed) -> None:
+    user = User(bed)
+    (_, storage), laptop = user.servers(2), user.machine
+    user.swarmctl(f"cluster setup --no-trial --env SWARM_INSECURE_REGISTRY={REGISTRY} node1")
+    storage.run("sed -i 's|-D|-D -o \"Subsystem sftp internal-sftp\"|' /etc/systemd/system/ssh.service")
+    storage.run("systemctl daemon-reload; systemctl restart ssh")
+    wait("sshd", lambda: laptop.reaches(storage.address, 22))
+    laptop.run(f"cp -r {EXAMPLE} /run/restic; cp /etc/ssh/key /run/restic/backup_key")
+    job = {"image": f"{REGISTRY}/restic:1", "build": "RESET", "deploy": {"restart_policy": {"condition": "none"}}}
+    override = json.dumps({"services": {"restic": job}}).replace('"RESET"', "!reset null")
+    laptop.path("/run/restic/compose.override.yaml").write_text(override)
+    set_up, run, *_, keys = re.findall(r"```sh\n(.*?)```", (EXAMPLE / "README.md").read_text(), re.DOTALL)
+    set_up = re.sub(r"s3:\S+", f"sftp:root@{storage.address}:/opt/repository", set_up)
+    laptop.run(f"cd /run/restic; {set_up} {keys.replace('storage.example.com', storage.address)} {run}")
+    assert storage.run("ls /opt/repository/snapshots")
+
+    storage.run("rm -r /opt/repository/data/*/*")
+    assert "failed" in laptop.run(f"cd /run/restic; {run.strip()} 2>&1", check=False)
+    assert "backup_restic" in laptop.run("swarmctl doctor 2>&1", check=False)
