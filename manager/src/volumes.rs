@@ -143,7 +143,10 @@ impl LocalVolumes for CommandBroker {
         request: Request<MoveLocalVolumeRequest>,
     ) -> Result<Response<Self::MoveLocalVolumeStream>, Status> {
         check_recorded(&request.get_ref().name)?;
-        moving::start(self.term()?, &request.into_inner())
+        let ignores_quorum = request
+            .metadata()
+            .contains_key(skep_model::quorum::IGNORE_KEY);
+        moving::start(self.term()?, &request.into_inner(), ignores_quorum)
             .await
             .map(Response::new)
     }

@@ -114,6 +114,9 @@ pub const CHECKS: Feature = Feature("checks");
 /// passes these settings on.
 pub const RESERVES: Feature = Feature("reserves");
 
+/// As a leader, the node stops the members of a [quorum](crate::quorum) one at a time.
+pub const QUORUMS: Feature = Feature("quorums");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -147,6 +150,7 @@ pub const ALL: &[Feature] = &[
     ROUTES,
     CHECKS,
     RESERVES,
+    QUORUMS,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

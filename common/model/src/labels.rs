@@ -173,6 +173,10 @@ settings! {
         "The tasks of a node that is down are replaced only after this time.";
     STOP_WHEN_ISOLATED: Duration = executor::STOP_WHEN_ISOLATED, Service,
         "A task stops by itself if its node has not reached the managers for this time.";
+    QUORUM: String = "skep.quorum", Service,
+        "The tasks of the stack's services with this value are the members of [one quorum](operating.md#replicated-applications). They stop one at a time.";
+    IGNORE_QUORUM: Vec<String> = "skep.quorum.ignore", Service | Node,
+        "The current update or drain does not wait for these members. `--ignore-quorum` sets it, and it ends with the next update or with the drain.";
     START_EMPTY: bool = "skep.volumes.start-empty", Service,
         "A task whose node is not available starts on another one, without the data of its local volumes.";
     STANDBY: Duration = "skep.volumes.standby", Service,

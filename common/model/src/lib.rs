@@ -34,6 +34,7 @@ pub mod notify;
 pub mod overlay;
 pub mod placement;
 pub mod preflight;
+pub mod quorum;
 pub mod reachability;
 pub mod reason;
 pub mod reserve;

@@ -86,6 +86,8 @@ pub enum Notice {
     NodeIsUp,
     /// A task is unhealthy. The output of its health check follows.
     FailedChecks,
+    /// An update waits for a quorum. Its own status comes first, and the [obstacle](crate::quorum::Obstacle) follows.
+    Waits,
 }
 
 impl fmt::Display for Notice {
@@ -99,6 +101,7 @@ impl fmt::Display for Notice {
             Self::NoIngress => "service needs ingress network, but no ingress network is present",
             Self::NodeIsUp => "is not down and can't be removed",
             Self::FailedChecks => "checks failed, the last one: ",
+            Self::Waits => "; it waits for ",
         })
     }
 }

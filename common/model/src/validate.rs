@@ -128,6 +128,7 @@ pub fn labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Er
         crate::volume::standby::problem,
         crate::backup::problem,
         crate::routes::settings::mistake,
+        crate::quorum::problem,
     ] {
         if let Some(problem) =
             check(spec).filter(|new| stored.and_then(check).as_ref() != Some(new))

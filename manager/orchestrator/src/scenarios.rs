@@ -14,6 +14,7 @@ mod moves;
 mod networks;
 mod newer_records;
 mod placement;
+mod quorums;
 mod schedules;
 mod scheduling;
 mod shared_networks;

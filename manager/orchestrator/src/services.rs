@@ -17,6 +17,7 @@ mod modes;
 mod moves;
 mod new_task;
 mod progress;
+pub mod quorum;
 mod replicated;
 mod restart;
 pub(crate) mod runs;
@@ -45,6 +46,7 @@ use self::{
     exchange::Allowance,
     new_task::new_task,
     progress::Progress,
+    quorum::{Cause, Gate, Turns},
     slots::Slot,
     update::Update,
 };
@@ -75,6 +77,8 @@ pub(super) struct Services {
     per_node: BTreeSet<ServiceId>,
     /// The services whose tasks move to nodes that have joined or returned.
     rebalancing: BTreeSet<ServiceId>,
+    /// The services with a task that waits for another member of its quorum.
+    held: BTreeSet<ServiceId>,
     /// `None` before the first plan.
     backlog: Option<Backlog>,
     /// See [`Context::disks_changed_at`]. `None` before the first plan.
@@ -129,7 +133,7 @@ impl Reconciler for Services {
         scopes.extend(due.map(|(scope, _)| scope.clone()));
 
         let cluster = facts::cluster(view.snapshot);
-        let sides = Sides::default();
+        let (sides, turns) = (Sides::default(), Turns::default());
         let scopes: Vec<_> = scopes.into_iter().collect();
         let mut whole = Plan::default();
         // The entry for a whole service sorts before the entries for its slots.
@@ -154,7 +158,7 @@ impl Reconciler for Services {
             if let Some(context) = context.as_ref().filter(|_| plans.is_some()) {
                 self.grow(context, &mut whole);
             }
-            let plans = plans.unwrap_or_else(|| vec![self.plan_whole(view, context, id)]);
+            let plans = plans.unwrap_or_else(|| vec![self.plan_whole(view, context, id, &turns)]);
             for (scope, mut plan) in plans {
                 match plan.wake_at {
                     Some(at) => self.wakes.insert(scope, at),
@@ -241,6 +245,9 @@ impl Services {
         scopes.extend(
             changed::<Service>(view)?.map(|service| (ServiceId::of(service).clone(), None)),
         );
+        if !self.held.is_empty() && quorum::is_concerned(view) {
+            scopes.extend(self.held.iter().map(|id| (id.clone(), None)));
+        }
         let jobs = changed::<Resource>(view)?.filter_map(schedules::service_of);
         let jobs = jobs.filter_map(|id| view.snapshot.get::<Service>(id));
         scopes.extend(jobs.map(|service| (ServiceId::of(service).clone(), None)));
@@ -253,6 +260,7 @@ impl Services {
         view: &View<'_>,
         context: Option<Context<'_>>,
         id: &ServiceId,
+        turns: &Turns,
     ) -> (Scope, Plan) {
         self.forget(id);
         let mut plan = Plan::default();
@@ -270,7 +278,11 @@ impl Services {
                 if context.settings.rebalance {
                     self.rebalancing.insert(id.clone());
                 }
-                if let Some(rest) = plan_service(&context, &mut plan) {
+                let gate = Gate::of(&context, turns);
+                let rest = plan_service(&context, gate.as_ref(), &mut plan);
+                if gate.is_some_and(|gate| gate.close(&mut plan)) {
+                    self.held.insert(id.clone());
+                } else if let Some(rest) = rest {
                     self.at_rest.insert(id.clone(), rest);
                 }
             }
@@ -299,6 +311,7 @@ impl Services {
                     let mut allowance = Allowance {
                         is_on_trial: false,
                         stops: 0,
+                        gate: None,
                     };
                     plan_slot(context, slot, &mut allowance, &mut plan);
                     let is_outdated = matches!(Progress::of(context, slot), Progress::Outdated);
@@ -333,6 +346,7 @@ impl Services {
         self.at_rest.remove(id);
         self.per_node.remove(id);
         self.rebalancing.remove(id);
+        self.held.remove(id);
         let scopes = self.wakes.range((id.clone(), None)..);
         let scopes: Vec<_> = scopes
             .map(|(scope, _)| scope)
@@ -362,7 +376,7 @@ fn remove(task: &Arc<Task>, plan: &mut Plan) {
 ///
 /// Returns `Some` if the service is at rest: it has exactly the slots that it can have now, and no update is
 /// due. Later changes in a slot can then be planned by looking only at that slot.
-fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
+fn plan_service(context: &Context<'_>, gate: Option<&Gate<'_>>, plan: &mut Plan) -> Option<Rest> {
     let tasks = context
         .snapshot
         .find::<Task>(By::service(&context.service.id));
@@ -393,7 +407,10 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
     let demand = modes::demand(context, held);
     let dead = dead.iter().filter(|slot| !demand.new.contains(&slot.id));
     for slot in demand.leaving.iter().chain(dead) {
-        plan.together(|plan| end(context, slot, plan));
+        let drained = gate.and_then(|gate| Some((gate, gate.drained(slot)?)));
+        if drained.is_none_or(|(gate, task)| gate.admits(slot, Cause::Move(task))) {
+            plan.together(|plan| end(context, slot, plan));
+        }
     }
     // `update` does not count these slots. Until they are gone, no other one may be taken down.
     let is_shrinking = !plan.writes.is_empty();
@@ -419,7 +436,7 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
         plan.update(service);
         return None;
     }
-    let (mut taken, mut allowance) = (BTreeSet::new(), update.allowance(context));
+    let (mut taken, mut allowance) = (BTreeSet::new(), update.allowance(context, gate));
     for slot in &demand.staying {
         if plan_slot(context, slot, &mut allowance, plan) {
             taken.insert(&slot.id);
@@ -427,12 +444,12 @@ fn plan_service(context: &Context<'_>, plan: &mut Plan) -> Option<Rest> {
     }
     let is_free = |slot: &SlotId| !is_shrinking && !taken.contains(slot);
     let writes = plan.writes.len();
-    let is_updated = update.plan(context, is_free, plan);
+    let is_updated = update.plan(context, gate, is_free, plan);
     if plan.writes.len() > writes {
         // Updates and moves share the parallelism, and `update` does not count the slots that were just replaced.
         return None;
     }
-    let has_moved = moves::plan(context, &demand.staying, &update, is_free, plan);
+    let has_moved = moves::plan(context, &demand.staying, &update, gate, is_free, plan);
     (is_updated && has_moved && has_its_slots && iteration.is_none()).then(|| Rest {
         version: context.service.version(),
         deferred: demand.deferred,
@@ -468,7 +485,7 @@ fn end(context: &Context<'_>, slot: &Slot<'_>, plan: &mut Plan) {
 fn plan_slot(
     context: &Context<'_>,
     slot: &Slot<'_>,
-    allowance: &mut Allowance,
+    allowance: &mut Allowance<'_>,
     plan: &mut Plan,
 ) -> bool {
     plan.together(|plan| {

@@ -6,7 +6,7 @@ mod removal;
 
 use std::sync::Arc;
 
-use skep_model::validate;
+use skep_model::{labels::IGNORE_QUORUM, validate};
 use skep_proto::v1::*;
 use skep_raft::Status as RaftStatus;
 use skep_store::Tx;
@@ -68,6 +68,12 @@ pub(super) fn update_in(
     let version = request.node_version.ok_or_else(ApiError::missing)?;
     let mut spec = request.spec.ok_or_else(ApiError::missing)?;
     validate::node(&spec)?;
+    // The label belongs to one drain.
+    if let Some(annotations) = &mut spec.annotations
+        && spec.availability != node_spec::Availability::Drain as i32
+    {
+        annotations.labels.remove(IGNORE_QUORUM.name);
+    }
     let mut node = stored::<Node>(tx, &request.node_id)?;
     let roles = (node.spec().desired_role(), spec.desired_role());
     if roles == (NodeRole::Manager, NodeRole::Worker) {

@@ -3,6 +3,7 @@
 mod domains;
 pub(super) mod networks;
 mod ports;
+mod quorum;
 mod references;
 mod status;
 
@@ -132,6 +133,7 @@ pub(super) fn create_in(tx: &mut Tx, mut spec: ServiceSpec) -> Result<Arc<Servic
     validate::new_values(&spec, None)?;
     check_managers(tx, &spec)?;
     check_schedule(tx, &spec, None)?;
+    quorum::admit(tx, &mut spec, None)?;
     pin_image(tx, &mut spec, None)?;
     admit(tx, &mut spec, None)?;
     as_engines_store(tx, &mut spec);
@@ -287,6 +289,13 @@ pub(super) fn update_in(tx: &mut Tx, update: Update) -> Result<Arc<Service>, Api
     } = update;
     let mut service = stored::<Service>(tx, &update.service_id)?;
     validate::new_values(&spec, Some(service.spec()))?;
+    if !update.is_rollback && quorum::is_waiver(&spec, service.spec()) {
+        service.meta_mut().version = Some(version);
+        service.spec = Some(spec);
+        return Ok(tx.update(service)?);
+    }
+    quorum::admit(tx, &mut spec, Some(service.spec()))?;
+    quorum::end_waiver(service.spec_mut());
     check_schedule(tx, &spec, Some(service.spec()))?;
     pin_image(tx, &mut spec, Some(service.spec()))?;
     admit(tx, &mut spec, Some(service.spec()))?;

@@ -9,7 +9,7 @@ use http::{
 use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
-use skep_model::caller::Visitor;
+use skep_model::{caller::Visitor, quorum};
 use skep_proto::{MARK_REPLAY, known};
 use skep_security::{Rpc, UserStream};
 use tokio::sync::Semaphore;
@@ -19,7 +19,7 @@ use tower::ServiceExt as _;
 use crate::server::{BoxedApi, for_users};
 
 /// The only headers of a client that are passed on. Others would name the caller.
-const KEPT_HEADERS: [&str; 2] = [MARK_REPLAY, known::VERSION];
+const KEPT_HEADERS: [&str; 3] = [MARK_REPLAY, known::VERSION, quorum::IGNORE_KEY];
 
 /// Serves a connection until its client closes it. Each call has one of `permits` while it holds a message in memory.
 pub(super) async fn serve(

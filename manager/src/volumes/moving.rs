@@ -5,11 +5,15 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use skep_model::{
     node,
+    quorum::Obstacle,
     reason::Hold,
     service::is_global,
     volume::{account::Account, standby::is_worth_another_pass},
 };
-use skep_orchestrator::volumes::{self, Move, Switch, moves::Problem};
+use skep_orchestrator::{
+    quorum,
+    volumes::{self, Move, Switch, moves::Problem},
+};
 use skep_proto::{
     skep::{
         CheckpointProgress, CheckpointResult, CreateLocalVolumeRequest, MoveLocalVolumeRequest,
@@ -40,6 +44,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn start(
     term: Arc<Term>,
     request: &MoveLocalVolumeRequest,
+    ignores_quorum: bool,
 ) -> Result<Messages<MoveLocalVolumeResponse>, Status> {
     let plan = |to: &str| {
         let planned = volumes::plan_move(
@@ -58,6 +63,9 @@ pub(super) async fn start(
         })
     };
     let planned = plan(&request.to_node_id)?;
+    if !ignores_quorum {
+        check_quorum(&term, &planned)?;
+    }
     let operation = Operation::begin(
         &term,
         planned.names.clone(),
@@ -65,7 +73,7 @@ pub(super) async fn start(
     )
     .await?;
     let names = planned.names.clone();
-    let answers = progress::stream(|steps| run(operation, planned, steps));
+    let answers = progress::stream(|steps| run(operation, planned, ignores_quorum, steps));
     Ok(answers
         .map_ok(move |it| MoveLocalVolumeResponse {
             progress: Some(it),
@@ -77,6 +85,7 @@ pub(super) async fn start(
 async fn run(
     operation: Operation,
     planned: Move,
+    ignores_quorum: bool,
     steps: Steps,
 ) -> Result<CheckpointResult, Status> {
     let (term, node_ids) = (operation.term.clone(), [&*planned.from, &*planned.to.id]);
@@ -132,6 +141,10 @@ async fn run(
     {
         check(&planned, &query(InventoryDepth::Verify).run(&term).await)?;
     }
+    // Another member may have failed during the transfer.
+    if !ignores_quorum {
+        check_quorum(&term, &planned)?;
+    }
     steps.show("stopping the tasks");
     let snapshot = term.store.snapshot();
     let tasks = planned
@@ -179,6 +192,20 @@ async fn run(
             .filter(|_| !tasks.is_empty()),
         ..CheckpointResult::default()
     })
+}
+
+fn check_quorum(term: &Term, planned: &Move) -> Result<(), Status> {
+    let snapshot = term.store.snapshot();
+    for name in &planned.names {
+        let mut tasks = volumes::tasks_on(&snapshot, name, &planned.from);
+        if let Some(obstacle) = tasks.find_map(|task| quorum::obstacle(&snapshot, task)) {
+            return Err(Status::failed_precondition(format!(
+                "the volume {name} cannot move: its task is needed for {obstacle}; {}",
+                Obstacle::REMEDY
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn check(planned: &Move, account: &Account) -> Result<Vec<Switch>, Status> {

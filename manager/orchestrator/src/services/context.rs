@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use skep_model::{labels::Settings, service::is_job};
+use skep_model::{labels::Settings, quorum::GroupId, service::is_job};
 use skep_proto::v1::{
     Cluster, Service, TaskState, UpdateConfig, Version,
     update_config::{FailureAction, UpdateOrder},
@@ -101,6 +101,14 @@ impl<'a> Context<'a> {
         status.map_or(UpdateState::Unknown, |status| status.state())
     }
 
+    /// Whether the service's update or rollback is in progress.
+    pub fn is_updating(&self) -> bool {
+        matches!(
+            self.update_state(),
+            UpdateState::Updating | UpdateState::RollbackStarted
+        )
+    }
+
     /// Whether the service's update or rollback is paused.
     pub fn is_paused(&self) -> bool {
         matches!(
@@ -138,6 +146,7 @@ impl<'a> Context<'a> {
     /// Returns the number of slots that an update may replace at the same time.
     pub fn parallelism(&self) -> usize {
         match self.update().parallelism {
+            _ if GroupId::of(self.service.spec()).is_some() => 1,
             0 => usize::MAX,
             n => usize::try_from(n).unwrap_or(usize::MAX),
         }

@@ -8,6 +8,7 @@ use skep_store::Task;
 use super::{
     context::Context,
     joining::serving_until_allocated,
+    quorum::{Cause, Gate},
     restart::{is_leaving, is_lost, occupants},
     slots::Slot,
 };
@@ -19,11 +20,13 @@ use crate::{
 
 /// The limits that the progress of an update sets for decisions in a single slot.
 #[derive(Debug)]
-pub(super) struct Allowance {
+pub(super) struct Allowance<'a> {
     /// Whether old tasks stay until the new ones have passed the monitor period.
     pub is_on_trial: bool,
     /// The number of slots that may still lose their running task before the next one runs.
     pub stops: usize,
+    /// In a quorum, this decides instead of `stops`.
+    pub gate: Option<&'a Gate<'a>>,
 }
 
 /// Replaces the current task of a slot with `task`, in the update order of the service.
@@ -71,7 +74,7 @@ pub(super) fn kept<'a>(context: &Context<'_>, slot: &Slot<'a>) -> Option<&'a Tas
 pub(super) fn finish(
     context: &Context<'_>,
     slot: &Slot<'_>,
-    allowance: &mut Allowance,
+    allowance: &mut Allowance<'_>,
     plan: &mut Plan,
 ) -> bool {
     let mut heirs: Vec<_> = slot.live().filter(|task| !is_lost(context, task)).collect();
@@ -113,10 +116,11 @@ pub(super) fn finish(
             return false;
         }
         // The order was start-first when the new task was created, or that task has waited for an address.
-        let Some(stops) = allowance.stops.checked_sub(1) else {
-            return false;
-        };
-        allowance.stops = stops;
+        match (allowance.gate, allowance.stops.checked_sub(1)) {
+            (Some(gate), _) if !context.is_paused() && gate.admits(slot, Cause::Update) => {}
+            (None, Some(stops)) => allowance.stops = stops,
+            _ => return false,
+        }
     }
     expect_service(context, plan);
     for task in slot.live().filter(is_surplus) {

@@ -11,7 +11,10 @@ pub use super::wait::Wait;
 
 use super::{
     context::Context,
-    global, modes, moves, restart, slots,
+    demand::Demand,
+    global, modes, moves,
+    quorum::{Cause, Gate},
+    restart, slots,
     update::Update,
     wait::{name, name_of},
     warnings,
@@ -51,9 +54,18 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     let tasks = tasks.filter(|task| task.job_iteration == iteration);
     let slots = slots::group(tasks, has_slot_per_node(service));
     let held = slots.iter().filter(|slot| !slot.holders().is_empty());
-    let staying = modes::demand(&context, held.collect()).staying;
+    let Demand {
+        staying, leaving, ..
+    } = modes::demand(&context, held.collect());
     let update = Update::of(&context, &staying);
-    let mut tasks = moves::waits(&context, &staying, &update);
+    let turns = Default::default();
+    let gate = Gate::of(&context, &turns);
+    let mut tasks = moves::waits(&context, &staying, &update, gate.as_ref());
+    tasks.extend(leaving.iter().filter_map(|slot| {
+        let task = gate.as_ref()?.drained(slot)?;
+        let obstacle = gate.as_ref()?.obstacle(slot, Cause::Move(task))?;
+        Some((*slot, task, Wait::new(obstacle.to_string(), None)))
+    }));
     for slot in &staying {
         tasks.extend(restart::waits(&context, slot));
     }
@@ -69,6 +81,7 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Time) -> Waits {
     Waits {
         update: unplaced
             .into_iter()
+            .chain(gate.and_then(|gate| update.obstacle(&context, &gate)))
             .chain(update.waits(&context))
             .chain(stalled)
             .collect(),

@@ -14,6 +14,7 @@ use super::{
     context::Context,
     evacuation, exchange,
     global::Requirements,
+    quorum::{Cause, Gate},
     restart::{self, has_left, is_leaving},
     slots::Slot,
     update::Update,
@@ -62,6 +63,7 @@ pub(super) fn plan(
     context: &Context<'_>,
     slots: &[&Slot<'_>],
     update: &Update<'_, '_>,
+    gate: Option<&Gate<'_>>,
     is_free: impl Fn(&SlotId) -> bool,
     plan: &mut Plan,
 ) -> bool {
@@ -77,9 +79,12 @@ pub(super) fn plan(
     if moves.waiting.is_empty() && context.settings.rebalance {
         moves.waiting.extend(crowded(context, slots));
     }
-    let next = update.room(context, moves.moving.len());
+    let next = match gate {
+        Some(_) => usize::MAX,
+        None => update.room(context, moves.moving.len()),
+    };
     for (slot, task) in moves.waiting.into_iter().take(next) {
-        if is_free(&slot.id) {
+        if is_free(&slot.id) && gate.is_none_or(|gate| gate.admits(slot, Cause::Move(task))) {
             exchange::begin(context, slot, restart::successor(context, slot, task), plan);
         }
     }
@@ -91,6 +96,7 @@ pub(super) fn waits<'a, 'b>(
     context: &Context<'_>,
     slots: &[&'b Slot<'a>],
     update: &Update<'_, '_>,
+    gate: Option<&Gate<'_>>,
 ) -> Vec<(&'b Slot<'a>, &'a Arc<Task>, Wait)> {
     let moves = Moves::of(context, slots);
     let next = update.room(context, moves.moving.len());
@@ -98,8 +104,14 @@ pub(super) fn waits<'a, 'b>(
         Some(slot) => wait::start_of(context, slot),
         None => "the update of its service".to_owned(),
     };
-    let waiting = moves.waiting.iter().skip(next);
-    let waiting = waiting.map(|&(slot, task)| (slot, task, Wait::new(turn.clone(), None)));
+    let waiting = moves.waiting.iter().enumerate();
+    let waiting = waiting.filter_map(|(position, &(slot, task))| {
+        let reason = match gate {
+            Some(gate) => gate.obstacle(slot, Cause::Move(task))?.to_string(),
+            None => (position >= next).then(|| turn.clone())?,
+        };
+        Some((slot, task, Wait::new(reason, None)))
+    });
     let moving = moves.moving.iter().filter_map(|slot| {
         let task = slot.live().find(|task| is_leaving(context, task))?;
         let reason = wait::start_of(context, slot);

@@ -26,6 +26,7 @@ use super::{
     global,
     new_task::new_task,
     progress::{self, Progress},
+    quorum::{Cause, Gate},
     restart::has_left,
     slots::Slot,
     wait::{self, Wait},
@@ -130,8 +131,13 @@ impl<'a, 'b> Update<'a, 'b> {
     }
 
     /// Returns what the update allows in slots that have a new task already.
-    pub fn allowance(&self, context: &Context<'_>) -> Allowance {
+    pub fn allowance<'c>(
+        &self,
+        context: &Context<'_>,
+        gate: Option<&'c Gate<'c>>,
+    ) -> Allowance<'c> {
         Allowance {
+            gate,
             is_on_trial: self.is_on_trial(context),
             stops: match context.is_paused() {
                 true => 0,
@@ -162,6 +168,7 @@ impl<'a, 'b> Update<'a, 'b> {
     pub fn plan(
         &self,
         context: &Context<'_>,
+        gate: Option<&Gate<'_>>,
         is_free: impl Fn(&SlotId) -> bool,
         plan: &mut Plan,
     ) -> bool {
@@ -173,8 +180,7 @@ impl<'a, 'b> Update<'a, 'b> {
         if context.is_paused() {
             return !is_on_trial;
         }
-        let update = context.update_state();
-        let is_running = matches!(update, UpdateState::Updating | UpdateState::RollbackStarted);
+        let is_running = context.is_updating();
         if self.outdated.is_empty() {
             if is_running && self.in_flight == 0 {
                 self.complete(context, plan);
@@ -184,15 +190,19 @@ impl<'a, 'b> Update<'a, 'b> {
         // Slots that are not running are replaced first, because that causes no interruption.
         let mut outdated = self.outdated.clone();
         outdated.sort_by_key(|slot| (slot.is_running(), !is_doubled(slot), slot.id.clone()));
-        let next = if is_on_trial {
-            self.first(context) - self.replaced
-        } else {
-            context.parallelism().saturating_sub(self.busy)
+        let left = |taken| context.parallelism().saturating_sub(taken);
+        let (next, mut room) = match gate {
+            // Members that are down may need each other to become healthy, so none of them waits for another.
+            Some(_) => (usize::MAX, usize::MAX),
+            None if is_on_trial => (self.first(context) - self.replaced, left(self.doubled)),
+            None => (left(self.busy), left(self.doubled)),
         };
-        let mut room = context.parallelism().saturating_sub(self.doubled);
         for slot in outdated.into_iter().take(next) {
             let doubles = !is_doubled(slot) && exchange::kept(context, slot).is_some();
-            if is_free(&slot.id) && (room > 0 || !doubles) {
+            if is_free(&slot.id)
+                && (room > 0 || !doubles)
+                && gate.is_none_or(|gate| gate.admits(slot, Cause::Update))
+            {
                 room -= usize::from(doubles);
                 let task = new_task(context, &slot.id, TaskState::Running);
                 exchange::begin(context, slot, task, plan);
@@ -210,6 +220,13 @@ impl<'a, 'b> Update<'a, 'b> {
             monitor
         };
         self.last_settled.map(|settled| settled + watch)
+    }
+
+    /// Returns why the update waits for a member of its quorum.
+    pub fn obstacle(&self, context: &Context<'_>, gate: &Gate<'_>) -> Option<Wait> {
+        let mut outdated = self.outdated.iter().filter(|_| context.is_updating());
+        let obstacle = outdated.find_map(|slot| gate.obstacle(slot, Cause::Update))?;
+        Some(Wait::new(obstacle.to_string(), None))
     }
 
     /// Returns what the update waits for before its next step. Empty if no update is in progress.

@@ -482,3 +482,22 @@ async fn a_task_as_large_as_a_transaction_does_not_hinder_the_removal() {
         assert_eq!(task.status().state(), TaskState::Orphaned, "{id}");
     }
 }
+
+#[tokio::test]
+async fn the_members_that_a_drain_ignores_are_forgotten_after_it() {
+    let swarm = Swarm::new();
+    let mut node = Node::clone(&*swarm.put(worker("w1")).await);
+    node.spec_mut().annotations = labelled("", "skep.quorum.ignore", "db.1");
+    for (availability, labels) in [(Availability::Drain, 1), (Availability::Active, 0)] {
+        node.spec_mut().set_availability(availability);
+        let request = UpdateNodeRequest {
+            node_id: node.id.clone(),
+            node_version: node.meta().version,
+            spec: node.spec,
+        };
+        node = reply(swarm.control.update_node(ask(request)).await)
+            .node
+            .unwrap();
+        assert_eq!(node.spec().annotations().labels.len(), labels);
+    }
+}
