@@ -53,6 +53,8 @@ mod network_usage;
 pub mod notify;
 pub mod pem;
 #[doc(hidden)]
+pub mod quorum;
+#[doc(hidden)]
 pub mod reachability;
 mod relay;
 pub mod resources;

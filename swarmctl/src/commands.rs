@@ -20,6 +20,7 @@ mod inspect;
 pub(crate) mod list;
 mod logs;
 mod many;
+mod members;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod notify;

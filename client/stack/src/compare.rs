@@ -4,7 +4,12 @@
 use std::fmt::Debug;
 
 use skep_model::{
-    forms, image::Reference, labels::IMAGE_FACTS, service::container, stack::IMAGE, upload::Upload,
+    forms,
+    image::Reference,
+    labels::{IGNORE_QUORUM, IMAGE_FACTS},
+    service::container,
+    stack::IMAGE,
+    upload::Upload,
 };
 use skep_proto::v1::{
     ContainerSpec, Mount, ServiceSpec, secret_reference::Target, task_spec::Runtime,
@@ -15,6 +20,8 @@ use crate::{state::State, versions};
 /// Returns a stored spec with names instead of IDs, as a file has it.
 pub(crate) fn by_name(state: &State, stored: &ServiceSpec) -> ServiceSpec {
     let mut spec = stored.clone();
+    // It belongs to one update, and so to no revision.
+    spec.annotations_mut().labels.remove(IGNORE_QUORUM.name);
     for attachment in &mut spec.task_mut().networks {
         if let Some(network) = state.networks.iter().find(|it| it.id == attachment.target) {
             attachment

@@ -6,9 +6,10 @@ use futures_util::future::join_all;
 use skep_client::{
     Client, Convergence, LogReader, Progress,
     convergence::{NotConverged, Stage},
+    quorum::Waiver,
     update_service,
 };
-use skep_model::service::is_job;
+use skep_model::{reason::Notice, service::is_job};
 use skep_proto::{
     skep::{ExplainServiceRequest, explain_client::ExplainClient},
     v1::{
@@ -44,6 +45,8 @@ pub struct Options {
     pub detach: bool,
     /// The time without progress after which a service has failed.
     pub timeout: Duration,
+    /// No update waits for the members of a quorum that are down at the start.
+    pub ignore_quorum: bool,
 }
 
 /// A service that has its new spec.
@@ -73,6 +76,7 @@ pub(crate) async fn run(
     );
     // Unless the last deploy has succeeded with this file, a kept service may only seem to run, between two crashes.
     let is_suspect = lock.is_some();
+    let waiver = Waiver::read(client, options.ignore_quorum).await?;
     let (start, mut failures, mut failed_at) = (Instant::now(), Vec::new(), None::<Instant>);
     loop {
         let begun = followed.iter().map(|service| Begun {
@@ -88,7 +92,9 @@ pub(crate) async fn run(
             if let Some(lock) = lock.filter(|_| step.action != Action::Keep) {
                 lock.renew().await?;
             }
-            followed.push(Box::pin(begin(client, state, step, report)).await?);
+            let service = Box::pin(begin(client, state, step, report)).await?;
+            Box::pin(waiver.apply_to_update(client, &service.id)).await?;
+            followed.push(service);
         }
         if waiting.is_empty()
             && failures.is_empty()
@@ -390,10 +396,13 @@ impl Followed<'_> {
     fn line(&self) -> String {
         let progress = &self.progress;
         let error = progress.slots.iter().find_map(|it| it.error.as_deref());
+        let status = progress.service.update_status.as_ref();
+        let wait = status.and_then(|status| Notice::Waits.rest(&status.message));
         match (progress.rollback.as_deref(), error) {
             _ if self.is_done => "done".to_owned(),
             (Some(reason), _) => format!("rolling back: {reason}"),
             (_, Some(error)) => format!("{progress}: {error}"),
+            _ if let Some(reason) = wait => format!("{progress}: waits for {reason}"),
             _ if watch::is_ready(progress) => {
                 format!("{progress}; checking that they keep running")
             }

@@ -23,6 +23,7 @@ use crate::{
 /// The page waits as long as the command line does by default.
 const OPTIONS: Options = Options {
     detach: false,
+    ignore_quorum: false,
     timeout: Duration::from_secs(10 * 60),
 };
 

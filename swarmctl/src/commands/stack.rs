@@ -58,7 +58,7 @@ pub(crate) enum StackCommand {
     /// List the tasks of a stack
     Ps(Ps),
     /// Replace the tasks of a stack, or of some of its services
-    Restart(power::Power),
+    Restart(power::Restart),
     /// Remove the services, networks, secrets and configs of stacks; volumes stay without --volumes
     #[command(visible_alias = "remove")]
     Rm(rm::Rm),
@@ -110,7 +110,7 @@ impl StackCommand {
                     false => Ok(()),
                 }
             }
-            Self::Restart(command) => Box::pin(command.run(session, Switch::Restart)).await,
+            Self::Restart(command) => Box::pin(command.run(session)).await,
             Self::Start(command) => Box::pin(command.run(session, Switch::Start)).await,
             Self::Stop(command) => Box::pin(command.run(session, Switch::Stop)).await,
             Self::Rm(command) => Box::pin(command.run(session)).await,

@@ -7,11 +7,11 @@ use skep_client::{
     Progress,
     convergence::{Slot, Stage},
 };
-use skep_model::reason;
+use skep_model::{quorum::Obstacle, reason};
 use skep_proto::v1::{Service, TaskState, task_spec::Runtime};
 
 use super::text;
-use crate::spec::PROCESS_IMAGE;
+use crate::{output::one_line, spec::PROCESS_IMAGE};
 
 /// The time without progress after which the notice is shown.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(super) fn notice(progress: &Progress) -> Option<String> {
     }
     let (reason, help) = match progress.wanted {
         0 => no_node(progress),
-        _ => waiting_tasks(progress)?,
+        _ => quorum(progress).or_else(|| waiting_tasks(progress))?,
     };
     let text = format!(
         "still waiting for {reason}. {help} Ctrl-C stops waiting and leaves the service as it is."
@@ -39,6 +39,15 @@ fn no_node(progress: &Progress) -> (String, String) {
         reason.unwrap_or_else(|| reason::Notice::NoNodeForService.to_string()),
         "Change a node or the service.".to_owned(),
     )
+}
+
+/// Returns the member for which the update waits, and advice. The error of a new task tells more.
+fn quorum(progress: &Progress) -> Option<(String, String)> {
+    let status = progress.service.update_status.as_ref()?;
+    let reason = reason::Notice::Waits.rest(&status.message)?;
+    let help = format!("If that lasts, {}.", Obstacle::REMEDY);
+    let has_error = progress.slots.iter().any(|slot| slot.error.is_some());
+    (!has_error).then(|| (one_line(reason), help))
 }
 
 /// Returns what the tasks wait for, and advice.

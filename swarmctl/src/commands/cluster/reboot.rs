@@ -10,7 +10,11 @@ mod turn;
 use std::{fs, time::Duration};
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup, machines::write};
+use skep_client::{
+    Client, lookup,
+    machines::write,
+    quorum::{self, Waiver},
+};
 use skep_model::labels::REBALANCING;
 use skep_proto::v1::KeyRotation;
 
@@ -23,7 +27,7 @@ use self::{
 use super::change;
 use crate::{
     Error,
-    commands::{Session, drain},
+    commands::{Session, drain, members::QuorumFlag},
     host::Ssh,
     output::Table,
     servers::{self, Findings, Server, View, order, time_limit},
@@ -44,6 +48,8 @@ pub(crate) struct Reboot {
     /// Do not wait for this service, and leave its volumes where they are. Can be repeated
     #[arg(long, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
     ignore: Vec<String>,
+    #[command(flatten)]
+    quorum: QuorumFlag,
     /// Check the servers and show what will be down, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -71,15 +77,30 @@ impl Reboot {
                     .clone(),
             );
         }
+        // Otherwise the wait for whole applications would still stop at the ignored members.
+        let waiver = self.quorum.read(&client).await?;
+        for member in &waiver.members {
+            let service = lookup::service(&client, &member.service_id).await?;
+            ignored.push(service.spec().annotations().name.clone());
+        }
         let mut findings = Findings::default();
         let mut servers = servers::open(session, &hosts, &mut findings).await?;
         servers.sort_by_key(|server| plan::rank(&view, server.node_id()));
         let done = async {
-            check(session, &client, &view, &mut servers, &ignored, findings).await?;
+            check(
+                session,
+                &client,
+                &view,
+                &mut servers,
+                &ignored,
+                &waiver,
+                findings,
+            )
+            .await?;
             match self.dry_run {
                 true => print(session, &view, &servers, "would be rebooted"),
                 false => {
-                    self.apply(session, client, &view, &mut servers, &ignored)
+                    self.apply(session, client, &view, &mut servers, &ignored, &waiver)
                         .await
                 }
             }
@@ -96,6 +117,7 @@ impl Reboot {
         before: &View,
         servers: &mut [Server],
         ignored: &[String],
+        waiver: &Waiver,
     ) -> Result<(), Error> {
         let mut view = before.clone();
         for done in 0..servers.len() {
@@ -107,6 +129,7 @@ impl Reboot {
                 server: &mut servers[done],
                 command: self.command.as_deref(),
                 ignored,
+                waiver,
                 limit: self.timeout,
             };
             client = Box::pin(turn.run(session)).await.map_err(|error| {
@@ -170,6 +193,7 @@ async fn check(
     view: &View,
     servers: &mut [Server],
     ignored: &[String],
+    waiver: &Waiver,
     mut findings: Findings,
 ) -> Result<(), Error> {
     let own_boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -188,6 +212,7 @@ async fn check(
     let ids = Vec::from_iter(servers.iter().map(Server::node_id));
     plan::check(view, &ids, &applications, &mut findings);
     let records = Records::look_up(&applications.services).await;
+    let groups = Box::pin(quorum::groups(client)).await?;
     let mut table = Table::new(["SERVER", "DOWN DURING ITS REBOOT", "PAUSES TO MOVE"]);
     for server in servers
         .iter_mut()
@@ -195,6 +220,15 @@ async fn check(
     {
         let id = server.node_id();
         let forecast = drain::forecast(client, lookup::node(client, id).await?).await?;
+        // The turn of an interrupted server brings its members back.
+        if !view
+            .nodes
+            .iter()
+            .any(|node| progress::is_interrupted(view, &node.id))
+            && let Err(problem) = plan::check_members(&groups, id, &forecast.tasks, waiver)
+        {
+            findings.error(&server.facts.host, problem);
+        }
         let mut effects = plan::effects(&applications, id, &forecast.tasks);
         let mut addresses = server.facts.addresses.clone();
         addresses.extend(servers::dialled(&server.ssh).await);

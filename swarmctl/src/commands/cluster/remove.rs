@@ -13,7 +13,7 @@ use skep_proto::v1::node_status::State;
 
 use crate::{
     Error,
-    commands::Session,
+    commands::{Session, members::QuorumFlag},
     host::{Contexts, Ssh},
     output::harmless,
     servers::{self, Facts, Findings, Server, View, time_limit},
@@ -39,6 +39,8 @@ pub(crate) struct Remove {
     /// Time that each step gets, such as moving the tasks. It does not limit the moves of volumes
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time_limit)]
     timeout: Duration,
+    #[command(flatten)]
+    quorum: QuorumFlag,
 }
 
 impl Remove {
@@ -79,6 +81,7 @@ impl Remove {
             client = entrance.connect().await?;
         }
         let mut situation = Situation::read(&client, view, id, facts.cloned()).await?;
+        situation.waiver = self.quorum.read(&client).await?;
         situation.is_only_entrance &= entrance.failover.is_none();
         let mut findings = Findings::default();
         let steps = plan::steps(&situation, host, &mut findings);
@@ -102,6 +105,7 @@ impl Remove {
             client: &client,
             node_id: id,
             limit: self.timeout,
+            waiver: &situation.waiver,
         };
         for (step, number) in steps.iter().zip(1..) {
             session.print_line(&format!("{host}: step {number} of {}", steps.len()))?;

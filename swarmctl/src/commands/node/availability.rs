@@ -2,7 +2,7 @@
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skep_client::machines::Machine;
-use skep_proto::v1::node_spec::Availability;
+use skep_proto::v1::{NodeSpec, node_spec::Availability};
 
 use crate::{
     Error,
@@ -29,12 +29,22 @@ impl Nodes {
         session: &mut Session<'_>,
         availability: Availability,
     ) -> Result<(), Error> {
+        self.set_with(session, availability, |_| {}).await
+    }
+
+    /// Like [`Self::set`], with further changes of their specs.
+    pub(crate) async fn set_with(
+        self,
+        session: &mut Session<'_>,
+        availability: Availability,
+        edit: impl Fn(&mut NodeSpec),
+    ) -> Result<(), Error> {
         let client = session.connect().await?;
         let mut many = Many::default();
         for name in &self.nodes {
             let changed = async {
                 let machine = Machine::find(&client, name).await?;
-                machine.update(&client, Some(availability), |_| {}).await
+                machine.update(&client, Some(availability), &edit).await
             };
             match changed.await {
                 Ok(_) => many.done(session, name)?,

@@ -15,6 +15,7 @@ use crate::{
     Error,
     commands::{
         Session,
+        members::{self, QuorumFlag},
         task::{
             checkpoint::{OptionFlags, OutputFlags},
             moving::move_task,
@@ -36,12 +37,15 @@ pub(crate) struct Drain {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    quorum: QuorumFlag,
+    #[command(flatten)]
     nodes: Nodes,
 }
 
 impl Drain {
     pub(crate) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
+        let waiver = self.quorum.read(&client).await?;
         let mut nodes = Vec::new();
         for name in self.nodes.names() {
             let machine = match Machine::find(&client, name).await {
@@ -49,6 +53,13 @@ impl Drain {
                 Err(_) if !(self.dry_run || self.move_volumes || self.live) => continue,
                 machine => machine?,
             };
+            for id in machine.ids() {
+                let checked = members::check_now(&client, &id, &waiver).await;
+                match checked.map_err(|problem| format!("{name} cannot be drained: {problem}")) {
+                    Err(text) if self.dry_run => session.print_warnings(&[text])?,
+                    checked => checked.map_err(Error::Servers)?,
+                }
+            }
             match self.dry_run {
                 true => {
                     drain_volumes::forecast(session, &client, machine.node, self.move_volumes)
@@ -59,7 +70,7 @@ impl Drain {
         }
         for node in nodes {
             match self.move_volumes {
-                true => drain_volumes::move_all(session, &client, &node).await?,
+                true => drain_volumes::move_all(session, &client, &node, &waiver).await?,
                 false => drain_volumes::warn(session, &client, &node).await?,
             }
             if self.live {
@@ -68,7 +79,13 @@ impl Drain {
         }
         match self.dry_run {
             true => Ok(()),
-            false => self.nodes.set(session, Availability::Drain).await,
+            false => {
+                self.nodes
+                    .set_with(session, Availability::Drain, |spec| {
+                        waiver.apply_to_drain(spec)
+                    })
+                    .await
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The data on a node that is drained: what stays, and moving it away.
 
-use skep_client::{Client, lookup, resources};
+use skep_client::{Client, lookup, quorum::Waiver, resources};
 use skep_model::{features::VOLUMES, task::slot_name, volume::starts_empty};
 use skep_proto::{
     skep::{LocalVolume, MoveLocalVolumeRequest, VolumeRecord},
@@ -31,6 +31,7 @@ pub(super) async fn move_all(
     session: &mut Session<'_>,
     client: &Client,
     node: &Node,
+    waiver: &Waiver,
 ) -> Result<(), Error> {
     let (copies, mut done) = (Copies::read(client, "", &node.id).await?, Vec::new());
     for copy in copies.all.iter().filter(|it| moves(it)) {
@@ -40,7 +41,7 @@ pub(super) async fn move_all(
                 from_node_id: node.id.clone(),
                 to_node_id: String::new(),
             };
-            let moved = move_volume(session, client, request, false).await?;
+            let moved = move_volume(session, client, request, waiver, false).await?;
             session.print_line(&moved.text)?;
             done.extend(moved.names);
         }

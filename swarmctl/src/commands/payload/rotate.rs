@@ -18,6 +18,7 @@ use crate::{
     commands::{
         Session,
         many::Many,
+        members::QuorumFlag,
         service::{WaitFlags, update},
     },
 };
@@ -30,6 +31,8 @@ use crate::{
 pub(crate) struct Rotate {
     #[command(flatten)]
     wait: WaitFlags,
+    #[command(flatten)]
+    quorum: QuorumFlag,
     /// Name of any version
     #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     name: String,
@@ -73,6 +76,7 @@ impl Rotate {
             .filter(|(_, one)| is_used(one))
             .max_by_key(|(version, _)| *version);
         let replaced = used.map_or(latest, |(_, one)| one);
+        let waiver = self.quorum.read(&client).await?;
         let mut many = Many::default();
         let mut updated = Vec::new();
         // Update all services before waiting for the first one, so that they converge at the same time.
@@ -87,6 +91,11 @@ impl Rotate {
             match Box::pin(update(session, &client, service, Rollback::None, edit)).await {
                 Ok(service) => updated.push(service),
                 Err(error) => many.failed(error),
+            }
+        }
+        for service in &updated {
+            if let Err(error) = Box::pin(waiver.apply_to_update(&client, &service.id)).await {
+                many.failed(error.into());
             }
         }
         for service in &updated {

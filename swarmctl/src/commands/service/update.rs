@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Error,
-    commands::Session,
+    commands::{Session, members::QuorumFlag},
     spec::{self, Edits, RegistryFlags},
 };
 
@@ -28,6 +28,8 @@ pub(crate) struct Update {
     wait: WaitFlags,
     #[command(flatten)]
     registry: RegistryFlags,
+    #[command(flatten)]
+    quorum: QuorumFlag,
     /// ID, name or unique ID prefix of the service
     #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
     // This must be before the edits, because their command is the last argument.
@@ -62,7 +64,18 @@ impl Update {
             let request = Box::pin(request(&client, found, rollback, edit)).await?;
             return forecast::show(session, &client, &name, Change::Update(request)).await;
         }
-        let service = Box::pin(update(session, &client, found, rollback, edit)).await?;
+        let waiver = self.quorum.read(&client).await?;
+        let mut edited = found.spec().clone();
+        // An update without a change would replace the spec to which the waiting update rolls back.
+        let is_only_waiver = waiver.is_given
+            && !self.rollback
+            && edit(&mut edited).is_ok()
+            && edited == *found.spec();
+        let service = match is_only_waiver {
+            true => found,
+            false => Box::pin(update(session, &client, found, rollback, edit)).await?,
+        };
+        Box::pin(waiver.apply_to_update(&client, &service.id)).await?;
         session.print_result(&service, &self.service)?;
         self.wait
             .wait(session, &client, &service, self.rollback)

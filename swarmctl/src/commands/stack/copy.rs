@@ -73,6 +73,7 @@ impl Copy {
             }
             let options = Options {
                 detach: false,
+                ignore_quorum: false,
                 timeout: self.timeout,
             };
             let report = &mut |event| lock::print(session, target, 0, event);

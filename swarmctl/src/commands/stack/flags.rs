@@ -6,7 +6,10 @@ use clap::Args;
 use skep_stack::{consent::Harm, planner::DeployOptions};
 
 use super::builds::BuildFlags;
-use crate::spec::{RegistryFlags, values};
+use crate::{
+    commands::members::QuorumFlag,
+    spec::{RegistryFlags, values},
+};
 
 /// The choices that a deploy and a rollback have in common.
 #[derive(Debug, Args)]
@@ -26,6 +29,8 @@ pub(super) struct Flags {
     /// Change the services without first pulling their images and checking their settings on the nodes
     #[arg(long)]
     pub no_preflight: bool,
+    #[command(flatten)]
+    pub quorum: QuorumFlag,
     /// Do not show progress
     #[arg(short, long)]
     pub quiet: bool,

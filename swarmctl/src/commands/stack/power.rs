@@ -10,7 +10,7 @@ use skep_stack::{Event, Options, State, Switch, state};
 use super::lock::{self, with_lock};
 use crate::{
     Error,
-    commands::{Session, project::or_this_stack},
+    commands::{Session, members::QuorumFlag, project::or_this_stack},
     spec::values,
 };
 
@@ -25,8 +25,34 @@ pub(crate) struct Power {
     names: Vec<String>,
 }
 
+/// Chooses the services whose tasks are replaced.
+#[derive(Debug, Args)]
+pub(crate) struct Restart {
+    #[command(flatten)]
+    power: Power,
+    #[command(flatten)]
+    quorum: QuorumFlag,
+}
+
+impl Restart {
+    pub(super) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+        self.power
+            .switch(session, Switch::Restart, self.quorum)
+            .await
+    }
+}
+
 impl Power {
     pub(super) async fn run(self, session: &mut Session<'_>, switch: Switch) -> Result<(), Error> {
+        self.switch(session, switch, QuorumFlag::default()).await
+    }
+
+    async fn switch(
+        self,
+        session: &mut Session<'_>,
+        switch: Switch,
+        quorum: QuorumFlag,
+    ) -> Result<(), Error> {
         let client = session.connect().await?;
         let (stack, names) = self.find(&client).await?;
         let work = async |session: &mut Session<'_>, lock: &_| {
@@ -40,6 +66,7 @@ impl Power {
             let options = Options {
                 detach: false,
                 timeout: self.timeout,
+                ignore_quorum: quorum.ignore_quorum,
             };
             Ok(Box::pin(skep_stack::switch(
                 &client, &state, &names, switch, lock, options, report,

@@ -131,6 +131,7 @@ impl Release<'_> {
         Options {
             detach: self.flags.detach,
             timeout: self.flags.timeout,
+            ignore_quorum: self.flags.quorum.ignore_quorum,
         }
     }
 

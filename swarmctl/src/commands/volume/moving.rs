@@ -1,7 +1,8 @@
 //! `swarmctl volume move`.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use skep_client::{Client, lookup};
+use skep_client::{Client, lookup, quorum::Waiver};
+use skep_model::quorum::IGNORE_KEY;
 use skep_proto::skep::{CheckpointResult, MoveLocalVolumeRequest};
 
 use super::local::node_id;
@@ -9,6 +10,7 @@ use crate::{
     Error,
     commands::{
         Session,
+        members::QuorumFlag,
         task::checkpoint::{OutputFlags, after},
     },
     output::node_name,
@@ -31,6 +33,8 @@ pub(crate) struct Move {
     from: Option<String>,
     #[command(flatten)]
     output: OutputFlags,
+    #[command(flatten)]
+    quorum: QuorumFlag,
     /// Name of the volume
     #[arg(value_name = "VOLUME")]
     name: String,
@@ -52,7 +56,8 @@ impl Move {
             from_node_id: node_id(&client, self.from.as_deref()).await?,
             name: self.name,
         };
-        let moved = move_volume(session, &client, request, self.output.quiet).await?;
+        let waiver = self.quorum.read(&client).await?;
+        let moved = move_volume(session, &client, request, &waiver, self.output.quiet).await?;
         session.print_result(&moved.result, &moved.text)?;
         let note = "The old copy stays until: swarmctl volume prune".to_owned();
         session.print_note((session.is_for_people() && !self.output.quiet).then_some(note))
@@ -64,8 +69,13 @@ pub(crate) async fn move_volume(
     session: &mut Session<'_>,
     client: &Client,
     request: MoveLocalVolumeRequest,
+    waiver: &Waiver,
     is_quiet: bool,
 ) -> Result<Moved, Error> {
+    let mut request = tonic::Request::new(request);
+    if waiver.is_given {
+        request.metadata_mut().insert(IGNORE_KEY, 1.into());
+    }
     let mut answers = client
         .local_volumes()
         .move_local_volume(request)

@@ -1,13 +1,21 @@
 //! Decides whether a reboot may begin, in which order, and what it takes down. This module does no I/O.
 
-use skep_model::{https::PROXY, service::is_global};
+use skep_client::quorum::Waiver;
+use skep_model::{
+    https::PROXY,
+    quorum::{Group, Member},
+    service::is_global,
+};
 use skep_proto::{
     skep::{ServiceTaskForecast, task_forecast::Action},
     v1::{Service, Task, restart_policy::RestartCondition, update_config::UpdateOrder},
 };
 
 use super::{applications::Applications, progress};
-use crate::servers::{Findings, View, order};
+use crate::{
+    commands::members,
+    servers::{Findings, View, order},
+};
 
 /// The names of the services that a server's reboot interrupts.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -77,14 +85,38 @@ pub(super) fn check(
     }
 }
 
+/// Checks that the reboot of a node leaves each quorum without one member at most. `forecast` is that of its drain.
+pub(super) fn check_members(
+    groups: &[Group],
+    node_id: &str,
+    forecast: &[ServiceTaskForecast],
+    waiver: &Waiver,
+) -> Result<(), String> {
+    members::check(groups, node_id, waiver)?;
+    for group in groups.iter().filter(|_| !waiver.is_given) {
+        let stays = |member: &&Member| !slot_moves(&member.service_id, member.slot, forecast);
+        if let [one, other, ..] = Vec::from_iter(group.on(node_id).filter(stays))[..] {
+            return Err(format!(
+                "{} and {} of the quorum {} would be down together; move one to another server, or add --ignore-quorum",
+                one.name, other.name, one.group
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Whether the forecast of a drain lets a task run on another node.
 pub(super) fn moves(task: &Task, forecast: &[ServiceTaskForecast]) -> bool {
+    slot_moves(&task.service_id, task.slot, forecast)
+}
+
+fn slot_moves(service_id: &str, slot: u64, forecast: &[ServiceTaskForecast]) -> bool {
     let own = forecast
         .iter()
-        .filter(|change| change.service_id == task.service_id);
+        .filter(|change| change.service_id == service_id);
     let mut changes = own.flat_map(|change| &change.task);
     changes.any(|change| {
-        change.slot == task.slot && change.action() == Action::Move && change.reason.is_empty()
+        change.slot == slot && change.action() == Action::Move && change.reason.is_empty()
     })
 }
 
@@ -231,6 +263,40 @@ mod tests {
             ..VolumeRecord::default()
         });
         checked(&View::of("LMM"), &unbound).assert_error("volume bind");
+    }
+
+    #[test]
+    fn a_reboot_takes_one_member_of_a_quorum_down_at_most() {
+        let groups = |nodes: &[&str], letters: &str| {
+            let mut all = applications(&[("db", nodes)]);
+            let labels = &mut all.services[0].spec_mut().annotations_mut().labels;
+            labels.insert("skep.quorum".to_owned(), "db".to_owned());
+            Group::all(&all.services, &all.tasks, &View::of(letters).nodes)
+        };
+        let mut waiver = Waiver::default();
+        let degraded = groups(&["n1", "n2", "n3"], "LMm");
+        let refusal = check_members(&degraded, "n1", &[], &waiver).unwrap_err();
+        assert!(refusal.contains("db.3 is down"), "{refusal}");
+        assert_eq!(check_members(&degraded, "n3", &[], &waiver), Ok(()));
+
+        let crowded = groups(&["n1", "n1", "n2"], "LMM");
+        let refusal = check_members(&crowded, "n1", &[], &waiver).unwrap_err();
+        assert!(refusal.starts_with("db.1 and db.2"), "{refusal}");
+        let forecast = [ServiceTaskForecast {
+            service_id: "db".to_owned(),
+            task: Some(TaskForecast {
+                slot: 1,
+                action: Action::Move.into(),
+                ..TaskForecast::default()
+            }),
+        }];
+        assert_eq!(check_members(&crowded, "n1", &forecast, &waiver), Ok(()));
+
+        waiver.is_given = true;
+        waiver.members.push(degraded[0].members[2].clone());
+        for groups in [degraded, crowded] {
+            assert_eq!(check_members(&groups, "n1", &[], &waiver), Ok(()));
+        }
     }
 
     #[test]

@@ -5,11 +5,12 @@ use std::time::Duration;
 use skep_client::{
     Client, lookup,
     machines::{Machine, write},
+    quorum::{self, Waiver},
 };
 use skep_model::task::short_name;
 use skep_proto::{
     skep::MoveLocalVolumeRequest,
-    v1::{Task, TaskState, node_spec::Availability},
+    v1::{NodeSpec, Task, TaskState, node_spec::Availability},
 };
 use tokio::time::{sleep, timeout};
 use tonic::Code;
@@ -25,6 +26,7 @@ use crate::{
     commands::{
         Session,
         drain::{self, tasks},
+        members,
         volume::moving::move_volume,
     },
     servers::{self, QUICK, SLOW, Server, SshErrors, View, order},
@@ -40,6 +42,7 @@ pub(super) struct Turn<'a> {
     pub command: Option<&'a str>,
     /// The names of the services for which nothing waits.
     pub ignored: &'a [String],
+    pub waiver: &'a Waiver,
     /// The time limit of each wait.
     pub limit: Duration,
 }
@@ -109,10 +112,18 @@ impl Turn<'_> {
 
     async fn set(&self, availability: Availability) -> Result<(), Error> {
         let machine = Machine::find(&self.client, self.server.node_id()).await?;
+        let edit = |spec: &mut NodeSpec| self.waiver.apply_to_drain(spec);
         machine
-            .update(&self.client, Some(availability), |_| {})
+            .update(&self.client, Some(availability), edit)
             .await?;
         Ok(())
+    }
+
+    /// Waits until the members of quorums on this server may stop.
+    async fn await_members(&self) -> Result<(), Error> {
+        let id = self.server.node_id();
+        let check = async |_: &View| members::check_now(&self.client, id, self.waiver).await;
+        self.wait(check).await.map(drop)
     }
 
     /// Moves away what can run elsewhere. The tasks that are bound to the node run until its shutdown.
@@ -133,6 +144,7 @@ impl Turn<'_> {
         }
         // Until the drain, a task can start here again if its move fails.
         Box::pin(self.hand_over(session, view)).await?;
+        self.await_members().await?;
         self.tell(session, "moving its tasks")?;
         let forecast = drain::forecast(&self.client, lookup::node(&self.client, id).await?)
             .await?
@@ -186,6 +198,7 @@ impl Turn<'_> {
             .iter()
             .filter(|standby| standby.source_node_id == id);
         for name in own.filter_map(|standby| standby.volumes.first()) {
+            self.await_members().await?;
             self.tell(session, &format!("moving the volume {name}"))?;
             // On a server that is done, the volume need not move again. The last choice is the scheduler's.
             let done = view
@@ -199,7 +212,7 @@ impl Turn<'_> {
                     from_node_id: id.to_owned(),
                     to_node_id,
                 };
-                match move_volume(session, &self.client, request, true).await {
+                match move_volume(session, &self.client, request, self.waiver, true).await {
                     Err(Error::Client(skep_client::Error::Refused(status)))
                         if has_alternative && status.code() == Code::FailedPrecondition => {}
                     Err(error) => {
@@ -232,10 +245,19 @@ impl Turn<'_> {
                 )));
             }
         }
-        // Another manager may have failed during the drain or the command.
+        // Another manager, or a member of an application, may have failed during the drain or the command.
         let id = self.server.node_id().to_owned();
-        self.wait(async |view| order::check_quorum(view, &id, &[]))
-            .await?;
+        self.wait(async |view| {
+            order::check_quorum(view, &id, &[])?;
+            let groups = Box::pin(quorum::groups(&self.client)).await;
+            plan::check_members(
+                &groups.map_err(|error| error.to_string())?,
+                &id,
+                &[],
+                self.waiver,
+            )
+        })
+        .await?;
         let boot = self.server.facts.machine.clone();
         self.record(Stage::Rebooting(boot.clone()), availability)
             .await?;

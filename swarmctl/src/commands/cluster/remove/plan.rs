@@ -21,7 +21,7 @@ use skep_proto::{
 
 use super::situation::Situation;
 use crate::{
-    commands::volume::last_copy,
+    commands::{members, volume::last_copy},
     servers::{Findings, View, votes},
 };
 
@@ -291,6 +291,9 @@ fn is_current(copy: &LocalVolume) -> bool {
 }
 
 fn drain(situation: &Situation, node: &Node, host: &str, findings: &mut Findings) -> Option<Step> {
+    if let Err(problem) = members::check(&situation.groups, &node.id, &situation.waiver) {
+        findings.error(host, problem);
+    }
     for task in &situation.homeless {
         let text = format!(
             "no other node would run its task {}: {}; change, scale or remove that service first",

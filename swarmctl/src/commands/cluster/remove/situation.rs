@@ -1,7 +1,11 @@
 //! Reads everything on which the plan of a removal depends.
 
-use skep_client::{Client, resources};
-use skep_model::{features::VOLUMES, task::slot_name, volume::account::Account};
+use skep_client::{
+    Client,
+    quorum::{self, Waiver},
+    resources,
+};
+use skep_model::{features::VOLUMES, quorum::Group, task::slot_name, volume::account::Account};
 use skep_proto::{
     skep::ClusterImage,
     v1::{Node, Task, TaskState},
@@ -34,6 +38,9 @@ pub(super) struct Situation {
     /// The copies of volumes on all nodes.
     pub account: Account,
     pub images: Vec<ClusterImage>,
+    /// The quorums of applications.
+    pub groups: Vec<Group>,
+    pub waiver: Waiver,
 }
 
 /// A task that would wait after a drain.
@@ -69,6 +76,7 @@ impl Situation {
             situation.homeless = homeless(client, node, &situation.tasks).await?;
             situation.account = account(client, "", InventoryDepth::Verify).await?;
             situation.images = images(client).await?;
+            situation.groups = Box::pin(quorum::groups(client)).await?;
         }
         Ok(situation)
     }

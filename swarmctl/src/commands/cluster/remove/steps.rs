@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_client::{Client, lookup, machines::write};
+use skep_client::{Client, lookup, machines::write, quorum::Waiver};
 use skep_model::task::short_name;
 use skep_proto::{
     skep::MoveLocalVolumeRequest,
@@ -19,6 +19,7 @@ use crate::{
     commands::{
         Session,
         drain::tasks,
+        members,
         volume::{last_copy, local::Copies, moving::move_volume},
     },
     servers::{SLOW, Server, View},
@@ -33,6 +34,7 @@ pub(super) struct Work<'a> {
     pub node_id: &'a str,
     /// The time limit of each wait.
     pub limit: Duration,
+    pub waiver: &'a Waiver,
 }
 
 impl Work<'_> {
@@ -71,6 +73,11 @@ impl Work<'_> {
         waited.map(drop).map_err(pending)
     }
 
+    async fn check_members(&self) -> Result<(), Error> {
+        let checked = members::check_now(self.client, self.node_id, self.waiver);
+        checked.await.map_err(pending)
+    }
+
     async fn last_volumes(&self, view: &View) -> Result<Vec<String>, Error> {
         let copies = Copies::read(self.client, "", "").await?;
         Ok(last_volumes(view, &copies.all, self.node_id))
@@ -86,7 +93,8 @@ impl Work<'_> {
                     from_node_id: self.node_id.to_owned(),
                     to_node_id: String::new(),
                 };
-                let moved = move_volume(session, self.client, request, false).await?;
+                self.wait(async |_| self.check_members().await).await?;
+                let moved = move_volume(session, self.client, request, self.waiver, false).await?;
                 session.print_line(&moved.text)?;
                 done.extend(moved.names);
             }
@@ -102,7 +110,8 @@ impl Work<'_> {
         });
         let node = lookup::node(self.client, self.node_id).await?;
         write(self.client, node, |spec| {
-            spec.set_availability(Availability::Drain)
+            spec.set_availability(Availability::Drain);
+            self.waiver.apply_to_drain(spec);
         })
         .await?;
         let is_starting = |task: &Task| {
@@ -113,6 +122,7 @@ impl Work<'_> {
                 && before.iter().any(is_same)
         };
         self.wait(async |_| {
+            self.check_members().await?;
             let tasks = tasks(self.client).await?;
             match tasks
                 .iter()

@@ -292,3 +292,24 @@ fn a_failover_is_offered_only_with_a_standby() {
         "{refusal}"
     );
 }
+
+#[test]
+fn a_member_of_a_quorum_stays_while_another_is_down() {
+    let mut service = skep_proto::v1::Service::default();
+    skep_model::service::scale(service.spec_mut(), 2).unwrap();
+    let annotations = service.spec_mut().annotations_mut();
+    annotations.name = "db".to_owned();
+    annotations.labels = [("skep.quorum".to_owned(), "db".to_owned())].into();
+    let mut task = Task {
+        slot: 1,
+        node_id: "n2".to_owned(),
+        ..Task::default()
+    };
+    task.status_mut()
+        .set_state(skep_proto::v1::TaskState::Running);
+    let mut situation = situation("LW");
+    situation.groups = skep_model::quorum::Group::all([&service], &[task], &situation.view.nodes);
+    check(&situation, Err("db.2 is down"));
+    situation.waiver.members = situation.groups[0].members[1..].to_vec();
+    check(&situation, WORKER);
+}
