@@ -22,6 +22,7 @@ mod images;
 mod jobs;
 mod machine;
 mod managers;
+mod members;
 mod network;
 mod nodes;
 mod overlays;
@@ -107,6 +108,7 @@ fn findings(facts: &Facts) -> Vec<Diagnosis> {
     overlays::check(facts, &mut findings);
     encryption::check(facts, &mut findings);
     services::check(facts, &mut findings);
+    members::check(facts, &mut findings);
     deploys::check(facts, &mut findings);
     domains::check(facts, &mut findings);
     access::check(facts, &mut findings);

@@ -9,7 +9,7 @@ SENTENCE = r'format!\(\s*("(?:the|each|tasks|revision|a run|\{node\}) .*?")'
 # The files that describe problems, and a pattern for the code in them that does.
 SOURCES = {
     "client/src/doctor/*.rs": r"(?:problem: |\(problem, consequence\) =|push\(warn\()(.*?)(?:consequence|remedy|\)\);)",
-    **{f"client/src/doctor/{name}.rs": SENTENCE for name in ["deploys", "jobs", "machine", "services"]},
+    **{f"client/src/doctor/{name}.rs": SENTENCE for name in ["deploys", "jobs", "machine", "members", "services"]},
     "agent/network/src/driver/report.rs": r'\badd\(\s*(?:format!\(\s*)?(".*?")',
     "agent/network/src/networks/paths.rs": r'\(\s+format!\((".*?")',
     "manager/src/overlays/gossip.rs": r'text(?::| =) format!\(\s*(".*?")',

@@ -180,3 +180,23 @@ def test_a_job_that_may_run_no_task(cluster: Cluster, doctor: Doctor) -> None:
     cluster.docker("service scale -d idle=1")
     doctor.cure(doctor.find("the job idle may run 0 tasks at a time"), "swarmctl service update")
     wait("the completion", lambda: "Complete" in doctor.ctl("service ps idle"))
+
+
+@pytest.mark.slow
+def test_an_update_and_a_drain_that_wait_for_a_member(cluster: Cluster, doctor: Doctor) -> None:
+    doctor.ctl("node pause node1")
+    doctor.create("db", "--label skep.quorum=db")
+    doctor.create("peer", "--label skep.quorum=db --constraint node.labels.disk==ssd")
+    [old] = cluster.tasks("db")
+    doctor.ctl("service update -d --force db")
+    update = doctor.find("the update of db waits for the quorum db, whose member peer.1 is down", 60 + DEADLINE)
+    doctor.follow(update, "swarmctl service update")
+    assert cluster.tasks("db")[0].id != old.id
+
+    doctor.ctl("node activate node1")
+    cluster.docker("node update --availability drain node2")
+    doctor.follow(doctor.find("the drain of node2 waits for the quorum db", 60 + DEADLINE), "swarmctl node drain")
+    wait("the move", lambda: cluster.tasks("db")[0].node is cluster.manager)
+    assert "skep.quorum.ignore" in cluster.api("nodes/node2")["Spec"]["Labels"]
+    doctor.ctl("node activate node2")
+    assert "skep.quorum.ignore" not in cluster.api("nodes/node2")["Spec"]["Labels"]

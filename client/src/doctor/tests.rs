@@ -13,6 +13,7 @@ use skep_proto::{
 };
 
 mod incidents;
+mod members;
 
 use super::{
     facts::Facts,

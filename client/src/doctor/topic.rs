@@ -97,6 +97,7 @@ kinds! {
     Shortage = "shortage", "resources", 0, "A service uses up the memory, the processes or the disk of a node.";
     NotBackedUp = "not-backed-up", "volumes", 0, "The cluster makes backups, and data that no label excludes is not in them.";
     PauseLimit = "pause-limit", "volumes", 600, "A sync or an export has used two thirds of the time for which it may freeze tasks.";
+    Member = "member", "services", 600, "An update or a drain waits for a member of a `skep.quorum`.";
 }
 
 /// The subject of a finding, and its relation to others.
