@@ -215,6 +215,7 @@ impl Restore {
     ) -> Result<(), Error> {
         let options = Options {
             detach: false,
+            ignore_quorum: false,
             timeout: self.timeout,
         };
         let report = &mut |event| lock::print(session, stack, 0, event);
