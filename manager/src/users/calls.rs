@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
 use skep_model::{caller::Visitor, quorum};
-use skep_proto::{MARK_REPLAY, known};
+use skep_proto::{ALLOW_DAMAGED, MARK_REPLAY, known};
 use skep_security::{Rpc, UserStream};
 use tokio::sync::Semaphore;
 use tonic::{Status, body::Body};
@@ -19,7 +19,12 @@ use tower::ServiceExt as _;
 use crate::server::{BoxedApi, for_users};
 
 /// The only headers of a client that are passed on. Others would name the caller.
-const KEPT_HEADERS: [&str; 3] = [MARK_REPLAY, known::VERSION, quorum::IGNORE_KEY];
+const KEPT_HEADERS: [&str; 4] = [
+    ALLOW_DAMAGED,
+    MARK_REPLAY,
+    known::VERSION,
+    quorum::IGNORE_KEY,
+];
 
 /// Serves a connection until its client closes it. Each call has one of `permits` while it holds a message in memory.
 pub(super) async fn serve(
@@ -76,4 +81,22 @@ fn cleaned(call: Request<Body>, agent: HeaderValue) -> Request<Body> {
         }
     }
     call
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flags_of_commands_pass_and_other_headers_do_not() {
+        for (name, passes) in [
+            (ALLOW_DAMAGED, true),
+            (quorum::IGNORE_KEY, true),
+            ("skep-user", false),
+        ] {
+            let call = Request::post("/").header(name, "1").body(Body::empty());
+            let call = cleaned(call.unwrap(), HeaderValue::from_static("agent"));
+            assert_eq!(call.headers().contains_key(name), passes, "{name}");
+        }
+    }
 }
