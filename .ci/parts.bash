@@ -126,6 +126,7 @@ part_engine-networks() {
 compose_tests=(test_{apps,compose,daily,programs}.py)
 https_tests=(test_{checks,domain_certificates,domains,https,protected_sites,switch,tour}.py)
 data_tests=(test_{data,data_walk,dumps,restic,standby_faults}.py)
+postgres_tests=(test_postgres{,_faults,_restore}.py)
 slow() {
     build_optimised
     end_to_end target/release -m slow "$@"
@@ -144,10 +145,15 @@ part_https() { slow "${https_tests[@]}"; }
 part full data "faults of standbys, a random walk of data commands, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs
 part_data() { slow "${data_tests[@]}"; }
 
+part full postgres "the PostgreSQL recipe: failures of servers, recovery, and the move from a single database" \
+    examples/postgres .ci/install/postgres 'tests/bed/*postgres*'
+# These tests limit the time without writes, so only one cluster runs at a time.
+part_postgres() { slow --numprocesses 0 "${postgres_tests[@]}"; }
+
 part full faults "server faults, setup, the doctor, notifications, and all other slow end-to-end tests" \
     agent manager/src node/src node/notify client/src swarmctl/src tests/bed
 part_faults() {
-    local others=("${compose_tests[@]}" "${https_tests[@]}" "${data_tests[@]}")
+    local others=("${compose_tests[@]}" "${https_tests[@]}" "${data_tests[@]}" "${postgres_tests[@]}")
     slow "${others[@]/#/--ignore=}"
 }
 

@@ -42,7 +42,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     # These modules are long. As the last ones, they would run alone while the other processes have nothing to do.
-    items.sort(key=lambda item: item.path.name not in ("test_compose.py", "test_journey.py", "test_volumes.py"))
+    long = "test_compose.py", "test_journey.py", "test_postgres.py", "test_volumes.py"
+    items.sort(key=lambda item: item.path.name not in long)
 
 
 def limit_time() -> Iterator[None]:

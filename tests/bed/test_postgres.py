@@ -1,0 +1,157 @@
+"""The PostgreSQL recipe with the real programs: its set-up, backups, recovery and findings."""
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import postgres_image
+import pytest
+from cluster import Cluster
+from postgres import PASSWORD, Project, Storage, documented, longest_pause, writing
+from servers import Bed
+from waiting import wait
+
+KINDS = "oci"
+MEMBER = "swarmctl exec -n postgres-member"
+UNAUTHORIZED = 'import urllib.request as it; it.urlopen("http://127.0.0.1:8008/restart", b"")'
+
+
+@pytest.fixture(scope="module")
+def cluster(programs: Path, kind: str) -> Iterator[Cluster]:
+    postgres_image.build()
+    with Bed(programs) as bed:
+        yield Cluster(bed, kind).start()
+
+
+@pytest.fixture(scope="module")
+def deployed(cluster: Cluster) -> Project:
+    project = Project(cluster.manager, cluster.nodes, Storage(cluster.bed))
+    project.deploy()
+    return project
+
+
+@pytest.fixture
+def shop(deployed: Project) -> Project:
+    deployed.wait_whole()
+    return deployed
+
+
+def test_a_dropped_table_returns_after_a_handover_and_a_backup(cluster: Cluster, shop: Project) -> None:
+    with writing(shop) as writers:
+        old, began = shop.primary(), time.monotonic()
+        shop.run(f"{MEMBER}.{old} -- recipe hand-over")
+        print(f"The handover has stopped writes for {longest_pause(writers, began):.1f} s.")
+        assert shop.primary() != old
+        shop.wait_for_backup()
+        shop.run(documented("service run shop_postgres-backup"))
+    first, *_, last = shop.backups()
+    assert (first["type"], last["type"]) == ("full", "incr")
+
+    shop.sql("INSERT INTO orders VALUES (0)")
+    rows, moment = shop.sql("SELECT id FROM orders ORDER BY id"), shop.sql("SELECT now()")
+    shop.sql("DROP TABLE orders")
+    shop.recover(moment)
+    assert wait("the proxy", lambda: shop.sql("SELECT id FROM orders ORDER BY id")) == rows
+    shop.sql("DELETE FROM orders")
+
+    (web,) = cluster.tasks("shop_web")
+    for service, port in ("member", 8008), ("etcd", 2379):
+        task, other, _ = cluster.tasks(f"shop_postgres-{service}")
+        (address,) = task.addresses.values()
+        assert other.reaches(address, port) and not web.reaches(address, port)
+    assert "401" in shop.refused(f"{MEMBER} -- python3 -c '{UNAUTHORIZED}'")
+
+
+@pytest.mark.slow
+def test_a_recovery_can_be_undone_and_bad_times_change_nothing(shop: Project) -> None:
+    def flavours() -> list[str]:
+        return wait("the proxy", lambda: shop.sql("SELECT name FROM flavours ORDER BY name")).split()
+
+    shop.sql("CREATE TABLE flavours AS SELECT 'acacia' AS name")
+    early = shop.sql("SELECT now()")
+    shop.sql("INSERT INTO flavours VALUES ('clover')")
+    shop.run("swarmctl service run shop_postgres-backup")
+    late = shop.sql("SELECT now()")
+    started = shop.sql("SELECT pg_postmaster_start_time()")
+    for text, message in {
+        "yesterday": "not a time with a zone",
+        "2020-01-01 10:00": "not a time with a zone",
+        "2020-01-01 10:00Z": "The earliest moment in the repository is",
+        "2999-01-01 10:00Z": "in the future",
+    }.items():
+        assert message in shop.refused(f"{MEMBER} -- recipe recover '{text}'")
+    assert shop.sql("SELECT pg_postmaster_start_time()") == started
+
+    shop.recover(early)
+    assert flavours() == ["acacia"]
+    shop.sql("INSERT INTO flavours VALUES ('heather')")
+    shop.recover(late)
+    assert flavours() == ["acacia", "clover"]
+
+
+@pytest.mark.slow
+def test_an_old_backup_is_overdue_and_a_full_one_follows_each_week(shop: Project) -> None:
+    """Only the program under test sees a later time."""
+
+    def later(days: int, command: str) -> str:
+        script = f"import runpy, time; now = time.time; time.time = lambda: now() + {days} * 86400"
+        script += "; runpy.run_path('/opt/recipe')"
+        return f"{MEMBER}.{shop.primary()} -- {command.format(script)}"
+
+    check = later(2, 'env POSTGRES_BACKUP_OVERDUE_HOURS=26 python3 -Bc "{}" check')
+    assert "The backup is overdue" in shop.refused(check)
+    shop.run(later(6, 'python3 -Bc "{}" backup'))
+    assert [backup["type"] for backup in shop.backups()].count("full") == 1
+    shop.run(later(7, 'python3 -Bc "{}" backup'))
+    assert [backup["type"] for backup in shop.backups()].count("full") == 2
+    assert "current: 14" in shop.run(f"{MEMBER} -- pgbackrest --stanza=shop help backup repo-retention-full")
+
+
+@pytest.mark.slow
+def test_writes_go_on_without_etcd(cluster: Cluster, shop: Project) -> None:
+    tasks = [task.id for task in cluster.tasks("shop_postgres-member")]
+    started = shop.sql("SELECT pg_postmaster_start_time()")
+    with writing(shop) as writers:
+        began = time.monotonic()
+        shop.run("swarmctl service scale shop_postgres-etcd=1")
+        assert "postgres-etcd-1 is down or has no quorum" in wait("the finding", shop.check_report)
+        # This is twice the lifetime of Patroni's leader key.
+        writers[0].wait_for_row(after=began + 40)
+        shop.run("swarmctl service scale shop_postgres-etcd=3")
+        shop.wait_whole()
+    assert shop.sql("SELECT pg_postmaster_start_time()") == started
+    assert [task.id for task in cluster.tasks("shop_postgres-member")] == tasks
+
+
+@pytest.mark.slow
+def test_members_with_empty_volumes_rejoin(shop: Project) -> None:
+    with writing(shop):
+        for service in "postgres-etcd", "postgres-member":
+            slot = shop.primary()
+            shop.run(f"swarmctl volume use shop_{service}-{slot} --empty --yes --node {shop.server(slot, service)}")
+            shop.wait_whole()
+
+
+@pytest.mark.slow
+def test_a_deploy_applies_settings_and_passwords_or_refuses_them(shop: Project) -> None:
+    for variables, message in {
+        "POSTGRES_SETTINGS=work_mem": "Write NAME=VALUE",
+        "POSTGRES_SETTINGS=work_mem=much": 'invalid value for parameter "work_mem"',
+        "POSTGRES_SETTINGS=wrok_mem=1MB": 'unrecognized configuration parameter "wrok_mem"',
+        "POSTGRES_SETTINGS=synchronous_commit=off": "The recipe sets synchronous_commit itself",
+        "POSTGRES_S3_URL=http://s3.example/bucket": "must have the form https://",
+        "POSTGRES_RETENTION_DAYS=0": "a whole number above 0",
+        "POSTGRES_USER=postgres": "a name that PostgreSQL reserves",
+    }.items():
+        assert message in shop.refused(f"{MEMBER} -- env {variables} recipe member")
+
+    shop.admin("ALTER ROLE postgres PASSWORD 'second'")
+    shop.variables |= {
+        "POSTGRES_ADMIN_PASSWORD": "second",
+        "POSTGRES_PASSWORD": f"new {PASSWORD}",
+        "POSTGRES_SETTINGS": "shared_buffers=64MB; work_mem = 5MB",
+    }
+    shop.deploy()
+    shop.wait_whole()
+    assert shop.sql("SELECT current_setting('shared_buffers'), current_setting('work_mem')") == "64MB|5MB"
+    assert PASSWORD not in shop.logs() + shop.run("swarmctl service inspect shop_postgres-member")
