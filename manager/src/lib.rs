@@ -45,6 +45,7 @@ pub mod logbroker;
 pub mod manager;
 mod metrics;
 mod networks;
+mod new_cluster;
 mod node_commands;
 pub mod observer;
 mod overlays;

@@ -14,7 +14,7 @@ use skep_proto::{
 };
 use skep_security::RootCa;
 
-use crate::leader::new_cluster;
+use crate::new_cluster::new_cluster;
 
 /// The constraints that a drill keeps. Its servers need not meet any other.
 const KEPT: [&str; 3] = ["node.role==manager", "node.role!=worker", NOWHERE];

@@ -17,15 +17,12 @@ use tonic::Status;
 use super::{
     archives::{finish, replacement},
     exports::Export,
-    operation::Operation,
+    operation::{MAX_VOLUMES, Operation},
 };
 use crate::node_commands::{
     Term,
     pipes::{Pipe, both},
 };
-
-/// The largest number of volumes in one transaction.
-pub(super) const MAX_VOLUMES: usize = 40;
 
 /// One volume that gets new content.
 struct Replacement {

@@ -34,6 +34,8 @@ use crate::{
     node_commands::{Term, requests::NamedNode},
 };
 
+/// The largest number of volumes in one transaction.
+pub(super) const MAX_VOLUMES: usize = 40;
 /// The pause before a failed end of an operation is repeated.
 const RETRY: Duration = Duration::from_secs(5);
 /// The time between two looks whether the previous operation on a volume has ended.

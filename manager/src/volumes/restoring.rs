@@ -21,9 +21,8 @@ use tonic::Status;
 
 use super::{
     archives::{finish, replacement},
-    copying::MAX_VOLUMES,
     lifecycle,
-    operation::Operation,
+    operation::{MAX_VOLUMES, Operation},
 };
 use crate::node_commands::Term;
 
