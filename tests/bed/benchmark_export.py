@@ -11,7 +11,11 @@ from cluster import PROBE_IMAGE, Cluster, Node
 from servers import Bed
 
 WAYS = {
-    "dump": {"skep.backup.replaces": "/data", "skep.backup.dump": "cat /data/rows", "skep.backup.restore": "cat >/data/rows"},
+    "dump": {
+        "skep.backup.replaces": "/data",
+        "skep.backup.dump": "cat /data/rows",
+        "skep.backup.restore": "cat >/data/rows",
+    },
     "copy": {"skep.volumes.pause": "60s"},
 }
 SERVICE = {

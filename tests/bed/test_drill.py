@@ -42,7 +42,9 @@ def test_a_drill_answers_with_the_data_and_reaches_only_its_repository(bed: Bed)
     syslog = {"driver": "syslog", "options": {"syslog-address": f"udp://{outside}:{SYSLOG}"}}
     mail = f"while :; do echo sending; wget -qO- {hooks.url('mail')}; sleep 1; done & exec python3 -S /probe.py"
     services = {
-        "app": service(command=["sh", "-c", mail], ports=[f"{PUBLISHED}:{PROBE}"], volumes=["data:/data"], logging=syslog),
+        "app": service(
+            command=["sh", "-c", mail], ports=[f"{PUBLISHED}:{PROBE}"], volumes=["data:/data"], logging=syslog
+        ),
         "db": service(volumes=["rows:/rows"], labels={"skep.backup.exclude": "rows", "skep.backup.repository": "true"}),
         "vpn": service(network_mode="host", command=["sleep", "9999"]),
         "invoices": {

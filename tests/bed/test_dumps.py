@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+from functools import partial
 
 import pytest
 from bare import Bare, User
@@ -45,11 +46,13 @@ def test_each_database_returns_from_its_dump(bed: Bed) -> None:
     (steps,) = re.findall(r"```sh\n(.*?)```", (EXAMPLE / "README.md").read_text(), re.DOTALL)
     *start, export, restore = steps.splitlines()
     laptop.run("cd /run/dumps; " + "\n".join(start))
-    admin = "exec -n dumps_postgres -- psql -U postgres -c 'CREATE ROLE shop LOGIN' -c 'CREATE DATABASE shop OWNER shop'"
+    admin = (
+        "exec -n dumps_postgres -- psql -U postgres -c 'CREATE ROLE shop LOGIN' -c 'CREATE DATABASE shop OWNER shop'"
+    )
     wait("PostgreSQL", lambda: user.swarmctl(admin), pause=1)
     for name in CLIENTS:
         create = "CREATE TABLE IF NOT EXISTS orders (item text); SELECT 1"
-        wait(name, lambda name=name: query(user, name, create), 2 * DEADLINE, pause=1)
+        wait(name, partial(query, user, name, create), 2 * DEADLINE, pause=1)
     user.swarmctl("exec -n dumps_sqlite -- sh -c 'echo key >/data/key; chown -R 70 /data'")
 
     def order() -> None:

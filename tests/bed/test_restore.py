@@ -10,7 +10,11 @@ from servers import REGISTRY, Bed
 from waiting import wait
 
 SETUP = f"cluster setup --no-trial --managers 1 --env SWARM_INSECURE_REGISTRY={REGISTRY}"
-DUMP = {"skep.backup.replaces": "/rows", "skep.backup.dump": "cat /rows/table", "skep.backup.restore": "cat >/rows/table"}
+DUMP = {
+    "skep.backup.replaces": "/rows",
+    "skep.backup.dump": "cat /rows/table",
+    "skep.backup.restore": "cat >/rows/table",
+}
 FILES = {"db": "/rows/table", "app": "/uploads/logo", "legacy": "/host/ledger"}
 
 
@@ -28,7 +32,13 @@ class Shop:
         def service(node: int, volumes: list[str], labels: dict[str, str]) -> dict[str, Any]:
             placement = {"constraints": [f"node.labels.may-run-{node}==yes"]}
             settings = {"placement": placement, "update_config": {"monitor": "1s"}}
-            return {"image": PROBE_IMAGE, "stop_signal": "KILL", "volumes": volumes, "labels": labels, "deploy": settings}
+            return {
+                "image": PROBE_IMAGE,
+                "stop_signal": "KILL",
+                "volumes": volumes,
+                "labels": labels,
+                "deploy": settings,
+            }
 
         services = {
             "db": service(1, ["rows:/rows", "cache:/cache"], DUMP | dump | {"skep.backup.exclude": "cache"}),
@@ -40,7 +50,9 @@ class Shop:
         self.ctl("deploy --no-point")
 
     def run(self, service: str, script: str) -> str:
-        return wait(f"the task of {service}", lambda: self.ctl(f"exec -n {service} -- sh -ec '{script}; echo .'"))[:-1].strip()
+        return wait(f"the task of {service}", lambda: self.ctl(f"exec -n {service} -- sh -ec '{script}; echo .'"))[
+            :-1
+        ].strip()
 
     def write(self, text: str) -> None:
         for service, file in FILES.items():
@@ -88,10 +100,15 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
     restored = shop.ctl("restore --yes --stack shop - <cluster.tar")
     assert shop.read() == ["honey"] * 3
     assert shop.run("db", "echo /cache/*") == "/cache/page"
-    assert first.run("stat -c %u /opt/legacy/ledger; cat /opt/legacy.before-restore-*/ledger").split() == ["70", "spoiled"]
+    assert first.run("stat -c %u /opt/legacy/ledger; cat /opt/legacy.before-restore-*/ledger").split() == [
+        "70",
+        "spoiled",
+    ]
     (kept,) = re.findall(r"volume (shop_rows\S+)\. ", restored)
     assert user.machine.run(f"swarmctl volume export {kept} | tar -xO") == "spoiled"
-    assert not re.search(r"restoring|run-restore", shop.ctl("volume ls") + shop.ctl("service ls") + shop.ctl("network ls"))
+    assert not re.search(
+        r"restoring|run-restore", shop.ctl("volume ls") + shop.ctl("service ls") + shop.ctl("network ls")
+    )
 
     # The copies that the restores have kept die with the node, so only they are missing.
     shop.write("wax")

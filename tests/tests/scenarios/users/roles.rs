@@ -52,6 +52,7 @@ const FOR_THE_CLUSTER: &str = "
     ProcessRaftMessage StreamRaftMessage ResolveAddress Join Leave Check Messages ForecastNode ExplainNode CheckTakeover
     MoveLeadership CreateCheckpoint ListCheckpoints RestoreCheckpoint RemoveCheckpoint MoveTask ListenCommands
     ReportCommand SendCheckpoint ReceiveCheckpoint ListenCalls AnswerCall ServeAccess DescribeSurroundings RenewLeases
+    ExportVolumes RestoreVolumes
     ExportBlob FetchImage CreateBackup CompareWithNodes ResumeCluster WatchTable ReportNetwork ListNetworkReports Unlock
     CreateWebLogin RunAdoptionStep FetchImageCopy RemoveUnusedImages";
 
