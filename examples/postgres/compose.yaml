@@ -62,6 +62,7 @@ services:
       labels:
         skep.quorum: postgres
         skep.backup.exclude: /var/lib/postgresql
+        skep.backup.repository: "true"
 
   postgres-etcd:
     <<: *common
