@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The end of the name of a volume that holds the content of another one during a restore.
-pub const RESTORING: &str = ".restoring";
+pub const RESTORING: &str = ".skep-restoring";
 
 /// The largest number of slots whose volumes are looked up.
 const MAX_SLOTS: u64 = 1000;

@@ -90,7 +90,8 @@ fn a_label_names_data_by_its_target_its_volume_or_its_host_path() {
             "cn1",
             Some(&excluded),
         ),
-        ("", "shop_rows.restoring", Some(&excluded)),
+        ("", "shop_rows.skep-restoring", Some(&excluded)),
+        ("", "shop_local.restoring", Some(&Treatment::Copied)),
     ] {
         let coverage = Coverage::of(&[service(text)], std::slice::from_ref(&node));
         assert_eq!(coverage.treatment(name), expected, "{text}");
