@@ -41,13 +41,15 @@ pub(super) fn parts<'a>(
     coverage: &Coverage,
 ) -> Vec<Part<'a>> {
     let primaries = account.volumes.iter().filter(|copy| has_own_data(copy));
-    // The records of a node that was removed are gone, whereas its standbys stay.
+    // A standby stays although the record of its lost primary was removed.
     let orphans = account.standbys.iter().filter(|one| one.source_is_down);
     let names = (primaries.map(|copy| &copy.name)).chain(orphans.flat_map(|one| &one.volumes));
     let mut parts = Vec::<Part<'_>>::new();
     for name in BTreeSet::from_iter(names.filter(|name| coverage.covers(name))) {
         let source = match (account.newest(name), coverage.treatment(name)) {
-            (Newest::Standby(one, Fault::Unreachable | Fault::Missing | Fault::Behind), _) => {
+            (Newest::Standby(one, Fault::Missing | Fault::Behind), _) => Source::Standby(one),
+            // A node that is only slow has newer data, which the backup must not silently lack.
+            (Newest::Standby(one, Fault::Unreachable), _) if one.source_is_down => {
                 Source::Standby(one)
             }
             (_, Some(Treatment::Dumped(service))) => services
@@ -227,6 +229,8 @@ mod tests {
         for copy in &mut account.0.volumes {
             (copy.stored, copy.answered) = (None, false);
         }
+        assert_eq!(plan(service.clone(), &account)[0], "dump rows");
+        account.0.standbys[0].source_is_down = true;
         assert_eq!(
             plan(service, &account),
             [
