@@ -102,7 +102,7 @@ pub struct Obstacle {
 }
 
 impl Obstacle {
-    /// What users can do about an obstacle.
+    /// The remedy that errors name for an obstacle.
     pub const REMEDY: &str = "bring that member back, or add --ignore-quorum";
 }
 
