@@ -60,10 +60,7 @@ impl Exports for CommandBroker {
         let export = Export::plan(self.term()?, request.into_inner())?;
         let answers = export.start().map_ok(|answer| ExportFrozenVolumesResponse {
             name: answer.name,
-            chunk: Some(CheckpointChunk {
-                data: answer.data,
-                ..CheckpointChunk::default()
-            }),
+            chunk: answer.chunk,
         });
         Ok(Response::new(answers.boxed()))
     }
@@ -111,15 +108,13 @@ pub(super) fn start(
     }
     let first = names.first().map_or("", String::as_str);
     let mut export = Export::of_group(term, first, "", pause)?;
-    if let Some(name) = names.iter().find(|name| !export.names.contains(name)) {
-        return Err(Status::aborted(format!(
-            "{name} has left the group of {first}; try again"
-        )));
-    }
-    export.names.retain(|name| names.contains(name));
     if names.iter().any(|name| is_directory(name)) {
         check_node(&export.term, &export.node_id)?;
     }
+    // The volumes of a removed service belong together too, although no task shows that.
+    export.names = names;
+    export.names.sort();
+    export.names.dedup();
     Ok(export.start())
 }
 
@@ -136,8 +131,8 @@ async fn send_all(
         let mut first = Some((name.clone(), pause));
         let wrap = |chunk: CheckpointChunk| {
             let (name, pause) = first.take().unwrap_or_default();
-            let data = chunk.data;
-            ExportVolumesResponse { name, data, pause }
+            let chunk = Some(chunk);
+            ExportVolumesResponse { name, chunk, pause }
         };
         forward(ends.term, node_id, export, out, wrap).await?;
     }

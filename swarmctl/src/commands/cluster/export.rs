@@ -355,7 +355,7 @@ impl Export {
                 let answers = exports.export_frozen_volumes(request).await?.into_inner();
                 let convert = answers.map_ok(|answer| ExportVolumesResponse {
                     name: answer.name,
-                    data: answer.chunk.unwrap_or_default().data,
+                    chunk: answer.chunk,
                     pause: None,
                 });
                 convert.boxed()
@@ -373,7 +373,7 @@ impl Export {
             }
             (results.details.pauses)
                 .extend(answer.pause.map(|pause| (part.names[0].clone(), pause)));
-            writer.write(&answer.data)?;
+            writer.write(&answer.chunk.unwrap_or_default().data)?;
         }
         (results.volumes).extend(names.into_iter().map(|name| (name, Outcome::Stored(None))));
         Ok(())

@@ -143,9 +143,9 @@ fn a_snapshot_goes_to_another_node_after_a_move_to_the_standby() {
 }
 
 #[test]
-fn a_backup_of_a_primary_that_is_behind_its_standby_fails() {
+fn a_backup_of_a_primary_that_is_behind_comes_from_its_standby() {
     passes(
-        "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 5; expect newest cluster export cluster.tar",
+        "file standby; save-image PRIMARY; wait 25; restore-image PRIMARY; wait 5; expect success cluster export cluster.tar",
     );
 }
 
