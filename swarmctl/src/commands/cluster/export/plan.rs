@@ -59,7 +59,11 @@ pub(super) fn parts<'a>(
             _ => Source::Primary,
         };
         let belongs = |part: &&mut Part<'_>| {
-            let mut siblings = account.siblings(name);
+            // A command can have left the volumes of a group on two nodes.
+            let node_id = account.primary(name).map(|copy| &copy.node_id);
+            let mut siblings = account
+                .siblings(name)
+                .filter(|one| Some(&one.node_id) == node_id);
             part.source == source
                 && (source != Source::Primary || siblings.any(|one| one.name == part.names[0]))
         };
@@ -201,6 +205,16 @@ mod tests {
         assert_eq!(
             plan(service, &account),
             ["dump rows", "primary /opt/files uploads", "primary unused"]
+        );
+    }
+
+    #[test]
+    fn a_group_on_two_nodes_is_exported_in_two_parts() {
+        let (service, mut account) = cluster(1);
+        account.0.volumes[0].node_id = "n2".into();
+        assert_eq!(
+            plan(service, &account)[1..3],
+            ["primary /opt/files", "primary uploads"]
         );
     }
 
