@@ -272,7 +272,8 @@ def test_the_example_with_restic_restores_the_database(orders: Orders) -> None:
         manager.run(f"{start}restic init; {store}")
         orders.ctl(f"volume use --yes --empty --node {orders.cluster.tasks('shop_db')[0].node} {VOLUME}")
         wait("an empty database", lambda: orders.shop.call(manager, "/orders") == [])
-        manager.run(start + re.findall(r"```sh\n(.*?)```", manual, re.DOTALL)[-1])
+        (restore,) = re.findall(r"^restic .* swarmctl restore .*", manual, re.MULTILINE)
+        manager.run(start + restore)
 
 
 def test_a_service_without_tasks_protects_volumes_that_have_no_record(cluster: Cluster) -> None:
