@@ -50,6 +50,10 @@ def test_members_take_turns_and_wait_for_one_that_is_down(bed: Bed) -> None:
     def task(name: str) -> Any:
         return cluster.tasks(f"db_{name}")[0]
 
+    def update_message() -> Any:
+        """The status is absent until the leader has planned a new update."""
+        return cluster.api("services/db_b").get("UpdateStatus", {}).get("Message", "")
+
     def check_three_run() -> None:
         states = [(it["DesiredState"], it["Status"]["State"]) for it in cluster.api("tasks")]
         assert states.count(("running", "running")) >= 3, states
@@ -70,7 +74,7 @@ def test_members_take_turns_and_wait_for_one_that_is_down(bed: Bed) -> None:
     pipeline.run("stack stop db_c")
     old, reason = task("b"), "the quorum db, whose member db_c is down"
     cluster.docker("service update --detach --force db_b")
-    wait("the reason", lambda: reason in cluster.api("services/db_b")["UpdateStatus"]["Message"])
+    wait("the reason", lambda: reason in update_message())
     assert reason in pipeline.run("service ps db_b")
     assert reason in admin.run(f"node drain {old.node.name}", 1)
     assert reason in admin.run("volume move db_b", 1)
@@ -81,7 +85,7 @@ def test_members_take_turns_and_wait_for_one_that_is_down(bed: Bed) -> None:
     admin.run("volume move --ignore-quorum db_b")
     assert task("b").node is not old.node and task("b").run("cat /data/stops") == "stop stop stop"
     cluster.docker("service update --detach --force db_b")
-    wait("the next wait", lambda: reason in cluster.api("services/db_b")["UpdateStatus"]["Message"])
+    wait("the next wait", lambda: reason in update_message())
 
     pipeline.write("compose.yaml", members(3))
     pipeline.run("deploy --ignore-quorum a")
