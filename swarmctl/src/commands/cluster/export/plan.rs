@@ -213,8 +213,13 @@ mod tests {
         let (service, mut account) = cluster(1);
         account.0.volumes[0].node_id = "n2".into();
         assert_eq!(
-            plan(service, &account)[1..3],
-            ["primary /opt/files", "primary uploads"]
+            plan(service, &account),
+            [
+                "dump rows",
+                "primary /opt/files",
+                "primary unused",
+                "primary uploads"
+            ]
         );
     }
 
