@@ -138,7 +138,7 @@ def test_the_database_returns_to_its_data(orders: Orders) -> None:
         "service create -d --name shop_db --network name=shop_back,alias=db --constraint node.hostname!=node1 "
         f"--restart-delay 200ms --mount src={VOLUME},dst=/var/lib/postgresql/data "
         "--secret src=shop_db_password,target=password -e POSTGRES_PASSWORD_FILE=/run/secrets/password "
-        f"{REGISTRY}/postgres:17-alpine"
+        f"--label com.docker.stack.namespace=shop {REGISTRY}/postgres:17-alpine"
     )
     assert orders.check() is node
     cluster.docker("service rm crowd")
