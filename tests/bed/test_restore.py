@@ -119,6 +119,8 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
     second.cut_power()
     wait("the loss of the node", lambda: user.rows("volume points")[0]["sourceIsDown"])
     assert "shop_uploads from the standby on node1" in shop.ctl("cluster export --pause 10s cluster.tar")
+    user.swarmctl("node rm --force node2")
+    assert "shop_uploads from the standby on node1" in shop.ctl("cluster export --pause 10s cluster.tar")
 
     first.cut_power()
     new = Bare(user, 3)

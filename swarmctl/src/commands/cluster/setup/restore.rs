@@ -19,7 +19,7 @@ use skep_proto::{
 };
 use tempfile::NamedTempFile;
 
-use super::successors::{missing, succeed};
+use super::successors::{Destination, Removed, destination, missing, succeed};
 use crate::commands::user::ls::name_revived;
 use crate::{
     Error,
@@ -131,34 +131,36 @@ impl Restore {
         } = Objects::read(client).await?;
         let coverage = Coverage::of(&services, &nodes);
         while item != Item::End {
-            let (names, service) = match &item {
-                Item::Volume(name) => (vec![name.clone()], None),
+            let (what, names, service) = match &item {
+                Item::Volume(name) => (format!("the volume {name}"), vec![name.clone()], None),
                 Item::Dump(name) => {
                     let mut all = services.iter();
                     let service = all.find(|one| one.spec().annotations().name == *name);
-                    (coverage.dumped_by(name), service)
+                    (
+                        format!("the dump of {name}"),
+                        coverage.dumped_by(name),
+                        service,
+                    )
                 }
-                _ => (Vec::new(), None),
+                _ => {
+                    item = self.reader.next().await?;
+                    continue;
+                }
             };
-            let records = records(client).await?;
-            let missing = missing(&records, &nodes);
-            let successors = names.iter().map(|name| {
-                let found = missing.iter().find(|(record, _)| record.name == *name);
-                found.map(|(_, node)| *node)
-            });
-            // A repeated restore replaces nothing that it has restored before.
-            if let Some([node, ..]) = successors.collect::<Option<Vec<_>>>().as_deref() {
-                let names = names.join(", ");
-                session.print_line(&format!(
-                    "{}: restoring the volume {names}",
-                    node::name(node)
-                ))?;
-                match Box::pin(self.data(session, client, &names, service, &node.id)).await {
-                    Err(error @ (Error::Client(_) | Error::Run(_))) => {
-                        failures.push(format!("the volume {names}: {error}"))
+            match destination(&names, &records(client).await?, &nodes) {
+                Destination::Node(node) => {
+                    session.print_line(&format!("{}: restoring {what}", node::name(node)))?;
+                    match Box::pin(self.data(session, client, &names[0], service, &node.id)).await {
+                        Err(error @ (Error::Client(_) | Error::Run(_))) => {
+                            failures.push(format!("{what}: {error}"))
+                        }
+                        result => result?,
                     }
-                    result => result?,
                 }
+                Destination::Present => session.print_line(&format!(
+                    "skipping {what}, because the cluster has its data"
+                ))?,
+                Destination::Nowhere(reason) => failures.push(format!("{what}: {reason}")),
             }
             item = self.reader.next().await?;
         }
@@ -328,7 +330,12 @@ async fn replace_nodes(
     let new = Vec::from_iter(members.filter_map(|member| view.node(&member.node_id)));
     let is_lost = |node: &&Node| !new.contains(node) && node.status().state() != State::Ready;
     let lost = Vec::from_iter(view.nodes.iter().filter(is_lost));
-    for node in succeed(&lost, &new) {
+    let (records, services) = (
+        records(client).await?,
+        Objects::read(client).await?.services,
+    );
+    let removed = Removed::all(&records, &view.nodes, &services);
+    for node in succeed(&lost, &removed, &new) {
         let mut conflicts = skep_client::Conflicts::default();
         loop {
             let present = skep_client::lookup::node(client, &node.id).await?;
