@@ -23,8 +23,8 @@ impl Selection {
     }
 }
 
-/// Evaluates a selector. Without `follow`, the tasks of services count only after they have started
-/// to run.
+/// Evaluates a selector. Without `follow`, the tasks of services count only once they are starting.
+/// A task is in that state until its health check passes, and its log tells why it does not.
 pub(super) fn select(snapshot: &Snapshot, selector: &LogSelector, follow: bool) -> Selection {
     let mut selection = Selection {
         nodes: selector.node_ids.iter().cloned().collect(),
@@ -37,7 +37,7 @@ pub(super) fn select(snapshot: &Snapshot, selector: &LogSelector, follow: bool) 
     }
     for service_id in &selector.service_ids {
         for task in snapshot.find::<Task>(By::service(service_id)) {
-            if follow || task.status().state() >= TaskState::Running {
+            if follow || task.status().state() >= TaskState::Starting {
                 selection.add(task);
             }
         }

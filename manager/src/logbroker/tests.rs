@@ -41,9 +41,9 @@ async fn a_selector_must_say_something() {
 #[tokio::test]
 async fn it_ends_when_every_node_has_finished() {
     let world = World::new(&[
-        ("t1", "s1", "n1", TaskState::Running),
+        ("t1", "s1", "n1", TaskState::Starting),
         ("t2", "s1", "n2", TaskState::Failed),
-        ("t3", "s1", "n3", TaskState::Starting),
+        ("t3", "s1", "n3", TaskState::Ready),
         ("t4", "s2", "n4", TaskState::Running),
     ])
     .await;

@@ -51,7 +51,7 @@ pub(super) async fn left_out(
         .into_inner()
         .tasks;
     tasks.retain(|task| {
-        others.contains(&task.node_id) && task.status().state() >= TaskState::Running
+        others.contains(&task.node_id) && task.status().state() >= TaskState::Starting
     });
     Ok((!tasks.is_empty()).then(|| LogSelector {
         task_ids: tasks.into_iter().map(|task| task.id).collect(),
