@@ -83,9 +83,10 @@ impl Reboot {
             let service = lookup::service(&client, &member.service_id).await?;
             ignored.push(service.spec().annotations().name.clone());
         }
+        let groups = Box::pin(quorum::groups(&client)).await?;
         let mut findings = Findings::default();
         let mut servers = servers::open(session, &hosts, &mut findings).await?;
-        servers.sort_by_key(|server| plan::rank(&view, server.node_id()));
+        servers.sort_by_key(|server| plan::rank(&view, &groups, server.node_id()));
         let done = async {
             check(
                 session,
@@ -122,7 +123,8 @@ impl Reboot {
         let mut view = before.clone();
         for done in 0..servers.len() {
             // The leader can change at any time.
-            servers[done..].sort_by_key(|server| plan::rank(&view, server.node_id()));
+            let groups = Box::pin(quorum::groups(&client)).await?;
+            servers[done..].sort_by_key(|server| plan::rank(&view, &groups, server.node_id()));
             let host = servers[done].facts.host.clone();
             let turn = Turn {
                 client,

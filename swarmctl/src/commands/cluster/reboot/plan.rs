@@ -27,9 +27,11 @@ pub(super) struct Effects {
 }
 
 /// Returns the position of a node. An interrupted one comes first, because the others need it back.
-pub(super) fn rank(view: &View, node_id: &str) -> impl Ord + use<> {
+/// The nodes that a degraded quorum depends on come last, because the reboot may repair its missing member.
+pub(super) fn rank(view: &View, groups: &[Group], node_id: &str) -> impl Ord + use<> {
     (
         !progress::is_interrupted(view, node_id),
+        Waiver::default().obstacle(groups, node_id).is_some(),
         order::rank(view, node_id),
     )
 }
@@ -300,11 +302,28 @@ mod tests {
     }
 
     #[test]
+    fn the_server_of_a_failed_member_comes_first_even_if_it_is_the_leader() {
+        let (view, mut all) = (
+            View::of("LMM"),
+            applications(&[("db", &["n1", "n2", "n3"])]),
+        );
+        let labels = &mut all.services[0].spec_mut().annotations_mut().labels;
+        labels.insert("skep.quorum".to_owned(), "db".to_owned());
+        let is_first = |all: &Applications| {
+            let groups = Group::all(&all.services, &all.tasks, &view.nodes);
+            rank(&view, &groups, "n1") < rank(&view, &groups, "n2")
+        };
+        assert!(!is_first(&all));
+        all.tasks[0].status_mut().set_state(TaskState::Failed);
+        assert!(is_first(&all));
+    }
+
+    #[test]
     fn an_interrupted_server_comes_first_and_may_have_left_tasks_waiting() {
         let (mut view, mut waiting) = (View::of("LMM"), applications(&[("db", &["n1"])]));
         waiting.tasks[0].status_mut().set_state(TaskState::Pending);
         Progress::new(Stage::Draining, Availability::Active).store(view.nodes[0].spec_mut());
         assert_eq!(checked(&view, &waiting), Findings::default());
-        assert!(rank(&view, "n1") < rank(&view, "n2"));
+        assert!(rank(&view, &[], "n1") < rank(&view, &[], "n2"));
     }
 }
