@@ -103,7 +103,8 @@ def test_a_drill_answers_with_the_data_and_reaches_only_its_repository(bed: Bed)
         return len(hooks.bodies("invoices")) > invoices and time.monotonic() > end
 
     wait("further invoices of production", has_run_long_enough, DURATION + DEADLINE)
-    assert "shop_app" in user.swarmctl(drill)
+    assert "shop_app" in user.swarmctl(drill.replace(f"--repository {OUTSIDE}:{PROBE}", ""))
+    wait("the end of the access to the repository", lambda: not reaches("db", OUTSIDE, PROBE))
     assert not user.rows("--context drill service ps shop_invoices")
     assert (packets(production), packets(laptop)) == (0, 0)
     assert hooks.bodies("mail") and hooks.bodies("heartbeat"), "production must have sent what the drill has not"

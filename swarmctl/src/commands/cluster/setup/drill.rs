@@ -2,19 +2,19 @@
 
 mod verdict;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use clap::Args;
 use serde_json::json;
-use skep_client::{Client, Objects, lookup, reachability};
+use skep_client::{Client, Objects, lookup, reachability, update_service};
 use skep_model::{
     backup::Coverage,
-    drill::{BACKUP_TIME, Repository},
+    drill::{self, BACKUP_TIME, Repository},
     executor::OCI,
     labels::{DRILL_REPOSITORIES, USES_REPOSITORY},
     service::is_job,
 };
-use skep_proto::v1::KeyRotation;
+use skep_proto::v1::{KeyRotation, Service, Task, TaskState, UpdateServiceRequest};
 use tokio::time::{Instant, sleep};
 
 use self::verdict::{Data, Verdict};
@@ -71,8 +71,25 @@ pub(super) fn in_context(text: &str, context: &str) -> String {
     text.replace("swarmctl ", &format!("swarmctl --context {context} "))
 }
 
+/// Replaces the tasks of a service.
+async fn restart(client: &Client, service: Service) -> Result<(), Error> {
+    let request = |mut service: Service| {
+        let task = service.spec_mut().task_mut();
+        task.force_update = task.force_update.wrapping_add(1);
+        ready(Ok::<_, Error>(UpdateServiceRequest {
+            service_version: service.meta().version,
+            service_id: service.id,
+            spec: service.spec,
+            ..Default::default()
+        }))
+    };
+    Box::pin(update_service(client, service, request))
+        .await
+        .map(drop)
+}
+
 impl Drill {
-    /// Stores the repositories, which the tasks get that start from now on.
+    /// Stores the repositories. A task keeps those that it has started with, so it is replaced if they differ.
     pub async fn allow_repositories(
         &self,
         session: &mut Session<'_>,
@@ -88,12 +105,27 @@ impl Drill {
             );
         })
         .await?;
-        let services = Objects::read(client).await?.services;
-        let all = services.iter().map(|service| service.spec());
-        let users = all.filter(|spec| {
+        let Objects {
+            services: mut users,
+            tasks,
+            ..
+        } = Objects::read(client).await?;
+        users.retain(|service| {
+            let spec = service.spec();
             !is_job(spec) && USES_REPOSITORY.get(&spec.annotations().labels) == Some(true)
         });
-        let users = Vec::from_iter(users.map(|spec| &*spec.annotations().name)).join(", ");
+        for service in &users {
+            let is_outdated = |task: &Task| {
+                task.service_id == service.id
+                    && task.desired_state() <= TaskState::Running
+                    && drill::allowed(task).is_some_and(|old| old != self.repository)
+            };
+            if tasks.iter().any(is_outdated) {
+                restart(client, service.clone()).await?;
+            }
+        }
+        let names = users.iter().map(|one| &*one.spec().annotations().name);
+        let users = Vec::from_iter(names).join(", ");
         let warning = match (list.is_empty(), users.is_empty()) {
             (true, false) => format!(
                 "{users} cannot restore its data without its repository; name that with --repository"
