@@ -254,7 +254,7 @@ class Member:
         self.last_comparison: tuple[str, int] | None = None
         self.last_transaction = ""
         _configure(generation)
-        self.patroni = subprocess.Popen(["patroni", os.environ["PATRONICTL_CONFIG_FILE"]])
+        self.patroni = subprocess.Popen(["patroni", os.environ["PATRONICTL_CONFIG_FILE"]], process_group=0)
 
     def tend(self) -> None:
         try:
@@ -298,7 +298,7 @@ class Member:
             if code:
                 self.next_backup = min(self.next_backup, time.monotonic() + 30)
         if not self.backup and time.monotonic() >= self.next_backup:
-            self.backup, self.next_backup = subprocess.Popen(["recipe", "backup"]), float("inf")
+            self.backup, self.next_backup = subprocess.Popen(["recipe", "backup"], process_group=0), float("inf")
 
     def _switch_wal(self) -> None:
         """Does the work of archive_timeout, which would also add 16 MiB a minute to the disk while the archive fails."""
@@ -331,6 +331,11 @@ class Member:
         for process in filter(None, [self.backup, self.patroni]):
             process.terminate()
             process.wait()
+            # A restore or a backup outlives its parent, and would use files that are about to be deleted.
+            with suppress(ProcessLookupError):
+                while True:
+                    os.killpg(process.pid, signal.SIGKILL)
+                    time.sleep(0.1)
 
 
 def _supervise(member: Member, stopping: threading.Event) -> None:
