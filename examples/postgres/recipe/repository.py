@@ -87,10 +87,12 @@ def backups() -> list[Any]:
     """Returns the backups, the oldest first."""
     try:
         # pgBackRest would retry an unreachable server for six minutes, without a message.
-        (info,) = json.loads(pgbackrest("info", "--output=json", limit=30))
+        text = pgbackrest("info", "--output=json", limit=30)
+        # With a wrong password, its message quotes random bytes.
+        (info,) = json.loads("".join(filter(str.isprintable, text)))
         status = info["repo"][0]["status"] if info["repo"] else info["status"]
         if status["code"] not in READABLE:
-            raise Problem(status["message"])
+            raise Problem(status["message"].partition("\nFormatError")[0])
     except Problem as problem:
         hint = "Check the S3 server, and the variables POSTGRES_S3_* and POSTGRES_BACKUP_PASSWORD."
         raise Problem(f"The repository cannot be read. {hint} {problem}") from None
