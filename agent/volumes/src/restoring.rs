@@ -8,7 +8,10 @@ use std::{
 };
 
 use rustix::{
-    fs::{CWD, Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat, renameat_with},
+    fs::{
+        AtFlags, CWD, Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat, renameat_with,
+        statat,
+    },
     io::Errno,
 };
 use skep_host::disk;
@@ -59,8 +62,13 @@ impl<S: Session> Transfers<S> {
             self.volumes.check_unused(&target).await?;
             let target = local(self.volumes.find_present(&target).await?)?.dir;
             let kept = local(self.volumes.find(&kept).await?)?.dir;
-            return blocking(move || replace_entry(&source, &target, Path::new(&path), &kept))
-                .await;
+            return blocking(move || {
+                // A part of a copy must not pass for the earlier content.
+                replace_entry(&source, &target, Path::new(&path), &kept).inspect_err(|_| {
+                    drop(disk::remove_dir(&kept).and_then(|()| fs::create_dir(&kept)));
+                })
+            })
+            .await;
         }
         let copy = self.stage_empty(&target, &staging_id).await?;
         self.volumes.check_unused(&target).await?;
@@ -158,7 +166,10 @@ fn in_directory(source: &Path, target: &Path, path: &str, kept: &Path) -> io::Re
     Ok(!is_empty)
 }
 
-/// Replaces the entry `path` of `target` by that of `source`, atomically. The empty directory `kept` gets the earlier entry.
+/// Replaces the entry `path` of `target` by that of `source`, atomically.
+///
+/// If `target` has such an entry, the empty directory `kept` gets all of its earlier content. Users go back by replacing
+/// the whole target, which would lose all other files if only the entry were kept.
 fn replace_entry(source: &Path, target: &Path, path: &Path, kept: &Path) -> io::Result<bool> {
     let name = path.file_name().ok_or(ErrorKind::InvalidInput)?;
     let shown = path.display();
@@ -172,17 +183,32 @@ fn replace_entry(source: &Path, target: &Path, path: &Path, kept: &Path) -> io::
     let alone = source.join(id::random());
     disk::create_dir(&alone)?;
     renameat(from, name, File::open(&alone)?, name).map_err(absent)?;
-    link_tree(&alone, kept)?;
-    let holder = File::open(kept)?;
-    let is_kept = match renameat_with(&holder, name, &to, name, RenameFlags::EXCHANGE) {
-        Err(Errno::NOENT) => {
-            renameat_with(&holder, name, &to, name, RenameFlags::NOREPLACE).map(|()| false)
-        }
-        exchanged => exchanged.map(|()| true),
-    }?;
-    // An error now must not make the caller delete the earlier entry.
-    if let Err(error) = rustix::fs::syncfs(holder) {
-        tracing::warn!(%error, "cannot write a restored file to the disk");
+    let is_kept = match statat(&to, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Err(Errno::NOENT) => false,
+        found => found.map(|_| true)?,
+    };
+    if is_kept {
+        // The files that have not changed since the backup need no copy.
+        let twin = Twin {
+            directory: source,
+            since: i64::MAX,
+        };
+        duplicate(target, kept, Some(twin))?;
+    }
+    // Unlike the source, this directory is on the disk of the target.
+    let holder = kept.join(id::random());
+    disk::create_dir(&holder)?;
+    link_tree(&alone, &holder)?;
+    let from = File::open(&holder)?;
+    let flags = match is_kept {
+        true => RenameFlags::EXCHANGE,
+        false => RenameFlags::NOREPLACE,
+    };
+    renameat_with(&from, name, &to, name, flags)?;
+    // An error now must not make the caller delete the earlier content.
+    let synced = rustix::fs::syncfs(from).map_err(io::Error::from);
+    if let Err(error) = synced.and_then(|()| disk::remove_dir(&holder)) {
+        tracing::warn!(%error, "cannot finish the restore of a file");
     }
     Ok(is_kept)
 }
@@ -241,7 +267,10 @@ mod tests {
                 (is_kept, kept.exists()),
                 (earlier.is_some(), earlier.is_some())
             );
-            assert_eq!(read(&kept, "a").as_deref(), earlier);
+            for file in ["dir/a", "dir/later"] {
+                assert_eq!(read(&kept, file).as_deref(), earlier);
+            }
+            assert!(!is_kept || fs::read_dir(&kept).unwrap().count() == 1);
             assert_eq!(read(&target, path).unwrap(), "source");
             assert_eq!(read(&target, "dir/later").unwrap(), "target");
         }

@@ -122,6 +122,8 @@ fn looks_the_same(one: &Stat, other: &Stat) -> bool {
     let facts = |stat: &Stat| {
         (
             stat.st_mode,
+            stat.st_uid,
+            stat.st_gid,
             stat.st_size,
             stat.st_mtime,
             stat.st_mtime_nsec,
