@@ -90,7 +90,9 @@ impl Gap {
         let Self { service, name, .. } = self;
         let first = match self.cause {
             Cause::NotIncluded => {
-                format!("give {service} the label {BACKUP_INCLUDE}={name}, or leave it out with")
+                format!(
+                    "if it is a single file, mount its directory instead; give {service} the label {BACKUP_INCLUDE}={name}, or leave it out with"
+                )
             }
             Cause::NotTracked | Cause::PerNode => {
                 format!("back it up with other tools, and give {service} the label")
@@ -129,6 +131,16 @@ impl Coverage {
                 for name in recorded_names(spec, named_by(spec, &label), nodes) {
                     let known = all.entry(name).or_insert_with(|| treatment.clone());
                     *known = treatment.clone().min(known.clone());
+                }
+            }
+        }
+        // A service gives up only its own data.
+        for spec in services.iter().map(Service::spec) {
+            let excluded = named_by(spec, &BACKUP_EXCLUDE);
+            let written = mounts(spec).filter(|one| !one.readonly && !excluded.contains(one));
+            for name in recorded_names(spec, written.collect(), nodes) {
+                if all.get(&name) == Some(&Treatment::Excluded) {
+                    all.remove(&name);
                 }
             }
         }

@@ -108,6 +108,22 @@ fn one_service_cannot_exclude_what_another_one_asks_for() {
 }
 
 #[test]
+fn data_is_excluded_only_if_all_of_its_writers_say_so() {
+    for (texts, is_covered) in [
+        (["rows:/a", "rows:/b:ro exclude=/b"], true),
+        (["rows:/a", "rows:/b exclude=/b"], true),
+        (["rows:/a exclude=/a", "rows:/b exclude=/b"], false),
+        (["rows:/a exclude=/a", "rows:/b:ro"], false),
+    ] {
+        let coverage = Coverage::of(&texts.map(service), &[]);
+        assert_eq!(coverage.covers("rows"), is_covered, "{texts:?}");
+    }
+    let services = ["/opt/db:/a", "/opt/db:/b exclude=/b"].map(service);
+    let gaps = Coverage::of(&services, &[]).gaps(&services, &Account::default());
+    assert_eq!(gaps.len(), 1);
+}
+
+#[test]
 fn writable_data_outside_the_backup_is_a_gap_until_a_label_names_it() {
     for (text, expected) in [
         ("rows:/data /opt/conf:/conf:ro /run/a.sock:/a.sock", None),
