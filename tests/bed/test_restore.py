@@ -75,12 +75,14 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
     shop.run("db", "touch /cache/page")
 
     # A dump that fails halfway is no backup, and cannot be restored.
-    failed = shop.ctl("cluster export --pause 10s broken.tar", 4)
+    user.machine.run("echo earlier >/run/shop/nightly.tar")
+    failed = shop.ctl("cluster export --pause 10s nightly.tar", 4)
+    assert user.machine.run("cat /run/shop/nightly.tar") == "earlier"
     assert lines_with(failed, "shop_rows", "exit code 1", "absent"), failed
     assert lines_with(failed, "leaves out /opt/legacy", "skep.backup.include=/opt/legacy"), failed
     findings = shop.ctl("doctor", 1)
     assert "the backups leave out /opt/legacy" in findings and "shop_rows has failed" in findings, findings
-    assert "incomplete" in shop.ctl("restore --yes --volume shop_rows broken.tar", 1)
+    assert "incomplete or damaged" in shop.ctl("restore --yes --volume shop_rows nightly.tar.incomplete", 1)
 
     shop.deploy({}, {"skep.backup.include": "/opt/legacy"})
     assert "leaves out" not in shop.ctl("cluster export --pause 10s cluster.tar")
@@ -95,7 +97,8 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
 
     (kept,) = re.findall(r"volume (\S+)\. ", shop.ctl("restore --yes --volume shop_uploads --file logo cluster.tar"))
     assert shop.run("app", "cat /uploads/logo /uploads/later").split() == ["honey", "new"]
-    assert user.machine.run(f"swarmctl volume export {kept} | tar -xO") == "spoiled"
+    user.machine.run(f"swarmctl volume export {kept} | swarmctl volume import --yes shop_uploads")
+    assert shop.run("app", "cat /uploads/*").split() == ["new", "spoiled"]
 
     restored = shop.ctl("restore --yes --stack shop - <cluster.tar")
     assert shop.read() == ["honey"] * 3

@@ -67,6 +67,12 @@ impl Draft {
         })
     }
 
+    /// Makes the draft that of a neighbour of its file. Returns the new path.
+    pub fn add_extension(&mut self, extension: &str) -> &Path {
+        self.path.add_extension(extension);
+        &self.path
+    }
+
     /// Makes the content durable, and then that of the file.
     pub fn commit(mut self) -> io::Result<()> {
         self.file.sync_all()?;

@@ -76,23 +76,24 @@ async fn follow(
     }
 }
 
-/// Writes the dump of a service. Only a complete dump is followed by its checksum.
+/// Writes the dump of a service, and returns its size. Only a complete dump is followed by its checksum.
 pub(super) async fn write(
     client: &Client,
     service: &Service,
     limit: Duration,
     writer: &mut Writer<impl Write>,
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     let annotations = service.spec().annotations();
     let (task, _) = inside::find(client, &annotations.name).await?;
     let mut stream = start(client, &task, DUMP.get(&annotations.labels)).await?;
     // An error means that the command has ended.
     let _ = stream.sender.end().await;
     writer.begin(Item::Dump(annotations.name.clone()))?;
-    let (mut hasher, mut is_empty) = (Hasher::default(), true);
+    let (mut hasher, mut size, mut is_empty) = (Hasher::default(), 0, true);
     let dump = follow(&mut stream.receiver, "dump", |bytes| {
         hasher.update(bytes);
-        is_empty &= bytes.is_empty();
+        size += bytes.len() as u64;
+        is_empty &= bytes.trim_ascii().is_empty();
         writer.write(bytes)
     });
     timeout(limit, dump).await.map_err(|_| {
@@ -108,7 +109,8 @@ pub(super) async fn write(
         ));
     }
     writer.begin(Item::Checksum(annotations.name.clone()))?;
-    Ok(writer.write(hasher.finish().to_string().as_bytes())?)
+    writer.write(hasher.finish().to_string().as_bytes())?;
+    Ok(size)
 }
 
 /// Gives the present item to the restore command of a service, in a task whose data counts only after a success.

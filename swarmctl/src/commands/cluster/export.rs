@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use skep_client::{Client, Objects, inventory, lookup, resources};
 use skep_model::{
     backup::Coverage,
-    drill,
+    drill, units,
     volume::{
         account::{Fault, Newest},
         directory::is_directory,
@@ -123,11 +123,6 @@ impl Export {
             return Ok(resources::remove::<BackupDetails>(&client, BACKUPS).await?);
         }
         resources::change(&client, BACKUPS, None, |details| *details = results.details).await?;
-        for (name, outcome) in &results.volumes {
-            if let Outcome::Failed(error) = outcome {
-                failures.push(format!("the volume {name}: {error}"));
-            }
-        }
         match failures.is_empty() {
             true => Ok(()),
             false => Err(Error::Run(format!(
@@ -151,6 +146,18 @@ impl Export {
                     results = Box::pin(self.write(session, client, &mut file, failures)) => results?,
                     _ = tokio::signal::ctrl_c() => return Err(Error::Interrupted),
                 };
+                // The earlier archive may have the only backup of what this one lacks.
+                if !failures.is_empty()
+                    && path.is_file()
+                    && let WholeFile::Draft(draft) = &mut file
+                {
+                    let aside = draft.add_extension("incomplete");
+                    session.print_warnings(&[format!(
+                        "{} stays as it was; the new archive is {}",
+                        path.display(),
+                        aside.display()
+                    )])?;
+                }
                 file.finish().map(|()| results)?
             }
             (None, [program, arguments @ ..]) => {
@@ -280,7 +287,12 @@ impl Export {
             }
             let written = match part.source {
                 Source::Dump(service) => {
-                    dumps::write(client, service, self.dump_timeout, &mut writer).await
+                    let size = dumps::write(client, service, self.dump_timeout, &mut writer).await;
+                    let name = &service.spec().annotations().name;
+                    size.and_then(|size| {
+                        let size = units::bytes(size.cast_signed());
+                        session.print_line(&format!("the dump of {name} has {size}"))
+                    })
                 }
                 _ => {
                     self.write_files(client, part, &mut writer, &mut results)
@@ -314,6 +326,11 @@ impl Export {
                 *outcome = Outcome::Failed(
                     "only its standby has its newest writes; see `swarmctl doctor`".to_owned(),
                 );
+            }
+        }
+        for (name, outcome) in &results.volumes {
+            if let Outcome::Failed(error) = outcome {
+                failures.push(format!("the volume {name}: {error}"));
             }
         }
         writer.finish()?;
