@@ -93,6 +93,8 @@ def test_a_drill_answers_with_the_data_and_reaches_only_its_repository(bed: Bed)
     assert "drill" in user.refused(f"{SETUP} --restore /run/cluster.tar node2")
     assert "drill" in laptop.run("swarmctl --context drill cluster export /run/drill.tar 2>&1", check=False)
     assert "running cluster" in user.refused(f"{SETUP} --restore /run/cluster.tar --drill node1")
+    user.swarmctl("cluster export --pause 10s /run/newer.tar")
+    assert "another archive" in user.refused(drill.replace("cluster.tar", "newer.tar"))
 
     spare.cut_power()
     spare.boot()

@@ -18,6 +18,9 @@ pub const DRILL: &str = "skep.drill";
 /// The label of a drill with the time of its backup.
 pub const BACKUP_TIME: &str = "skep.drill.backup-time";
 
+/// The label of a drill with the digest of the state in its archive.
+pub const ARCHIVE: &str = "skep.drill.archive";
+
 /// The variable that each container of a drill has.
 pub const VARIABLE: &str = "SKEP_DRILL=1";
 

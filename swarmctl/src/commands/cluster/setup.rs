@@ -407,7 +407,8 @@ impl Setup {
         restore: &mut Restore,
         began: Instant,
     ) -> Result<(), Error> {
-        self.drill.allow_repositories(session, client).await?;
+        let began = restore::is_waiting(&View::read(client).await?).then_some(began);
+        Box::pin(self.drill.configure(session, client, &restore.digest)).await?;
         let restored = Box::pin(restore.finish(session, client, servers)).await;
         if !matches!(restored, Ok(()) | Err(Error::Servers(_))) {
             return restored;

@@ -89,16 +89,19 @@ async fn restart(client: &Client, service: Service) -> Result<(), Error> {
 }
 
 impl Drill {
-    /// Stores the repositories. A task keeps those that it has started with, so it is replaced if they differ.
-    pub async fn allow_repositories(
+    /// Stores the digest of the archive, and the repositories. A task keeps those that it has started with, so it is
+    /// replaced if they differ.
+    pub async fn configure(
         &self,
         session: &mut Session<'_>,
         client: &Client,
+        digest: &str,
     ) -> Result<(), Error> {
         let list = Vec::from_iter(self.repository.iter().map(Repository::to_string)).join(",");
         let cluster = lookup::cluster(client, "default").await?;
         change(client, cluster, KeyRotation::default(), |spec| {
             let labels = &mut spec.annotations_mut().labels;
+            labels.insert(drill::ARCHIVE.to_owned(), digest.to_owned());
             labels.remove(DRILL_REPOSITORIES.name);
             labels.extend(
                 (!list.is_empty()).then(|| (DRILL_REPOSITORIES.name.to_owned(), list.clone())),
@@ -141,14 +144,14 @@ impl Drill {
     /// Waits for the applications, and prints how they are. Fails if one that can run in a drill does not answer.
     ///
     /// `older` has the Unix times of the volumes that are older than the backup. The wait ends early if all remaining
-    /// services have seemed to be stuck for `grace`.
+    /// services have seemed to be stuck for `grace`. `began` is `None` if an earlier command has begun the restore.
     pub async fn report(
         &self,
         session: &mut Session<'_>,
         client: &Client,
         older: &BTreeMap<String, i64>,
         context: &str,
-        began: Instant,
+        began: Option<Instant>,
         grace: Duration,
     ) -> Result<(), Error> {
         let (deadline, mut progress) = (Instant::now() + self.drill_timeout, Instant::now());
@@ -203,14 +206,17 @@ impl Drill {
             writeln!(session.io.out)?;
             session.print_table(&table)?;
         }
-        let time = humantime::format_duration(Duration::from_secs(began.elapsed().as_secs()));
+        let duration = match began.map(|began| Duration::from_secs(began.elapsed().as_secs())) {
+            Some(time) => format!("took {}", humantime::format_duration(time)),
+            None => "began in an earlier command, so its duration is unknown".to_owned(),
+        };
         let failed = verdicts.iter().filter(|(_, verdict)| verdict.is_open());
         match Vec::from_iter(failed.map(|(name, _)| name.as_str())).join(", ") {
             names if names.is_empty() => session.print_line(&format!(
-                "The restore of the backup from {taken} took {time}."
+                "The restore of the backup from {taken} {duration}."
             )),
             names => Err(Error::Restore(format!(
-                "after {time}, these services from the backup of {taken} do not answer: {names}"
+                "these services from the backup of {taken} do not answer: {names}"
             ))),
         }
     }

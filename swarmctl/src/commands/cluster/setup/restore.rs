@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, io::Write as _, path::Path, time::Duration};
 
+use skep_archives::digest::Hasher;
 use skep_client::{Client, Objects, resources};
 use skep_model::{
     backup::{Coverage, Treatment},
@@ -42,6 +43,8 @@ pub(super) struct Restore {
     is_drill: bool,
     /// The encrypted state of the cluster.
     state: NamedTempFile,
+    /// The digest of that state, which tells archives apart.
+    pub digest: String,
 }
 
 impl Restore {
@@ -53,7 +56,9 @@ impl Restore {
         let (mut reader, mut state) = (Reader::open(session.io, path)?, NamedTempFile::new()?);
         let head = reader.head().await?;
         reader.next().await?;
+        let mut hasher = Hasher::default();
         while let Some(part) = reader.part().await? {
+            hasher.update(&part);
             state.write_all(&part)?;
         }
         Ok(Self {
@@ -61,6 +66,7 @@ impl Restore {
             head,
             is_drill,
             state,
+            digest: hasher.finish().to_string(),
         })
     }
 
@@ -83,6 +89,15 @@ impl Restore {
         };
         if source != Some(&self.head.cluster_id) || !has_begun {
             let text = "the first server is a member of a running cluster; name new servers, or restore single volumes with `swarmctl volume import`";
+            return findings.error("--restore", text);
+        }
+        // A restore keeps the data that is present, so the report would be about the other archive.
+        let labels = &view.cluster.spec().annotations().labels;
+        if labels
+            .get(drill::ARCHIVE)
+            .is_some_and(|digest| *digest != self.digest)
+        {
+            let text = "the first server has the drill of another archive; name a new server";
             findings.error("--restore", text);
         }
     }
@@ -130,6 +145,7 @@ impl Restore {
             nodes, services, ..
         } = Objects::read(client).await?;
         let coverage = Coverage::of(&services, &nodes);
+        let mut failed = BTreeSet::new();
         while item != Item::End {
             let (what, names, service) = match &item {
                 Item::Volume(name) => (format!("the volume {name}"), vec![name.clone()], None),
@@ -152,7 +168,9 @@ impl Restore {
                     session.print_line(&format!("{}: restoring {what}", node::name(node)))?;
                     match Box::pin(self.data(session, client, &names[0], service, &node.id)).await {
                         Err(error @ (Error::Client(_) | Error::Run(_))) => {
-                            failures.push(format!("{what}: {error}"))
+                            let remedy = service.map_or("", |_| "; if its labels are wrong, deploy corrected ones and repeat the command");
+                            failures.push(format!("{what}: {error}{remedy}"));
+                            failed.extend(names);
                         }
                         result => result?,
                     }
@@ -167,7 +185,7 @@ impl Restore {
         let records = records(client).await?;
         for (record, node) in missing(&records, &nodes)
             .into_iter()
-            .filter(|(record, _)| !record.services.is_empty())
+            .filter(|(record, _)| !record.services.is_empty() && !failed.contains(&record.name))
         {
             let (name, node_id, node) = (&record.name, &node.id, node::name(node));
             match coverage.treatment(name) {
@@ -181,6 +199,8 @@ impl Restore {
                     let refusal = client.local_volumes().use_local_volume(request).await.err();
                     failures.extend(refusal.map(|status| format!("the volume {name}: {}", status.message())));
                 }
+                // No task waits for the directory of a removed service.
+                None if services.iter().all(|one| !record.services.contains(&one.spec().annotations().name)) => {}
                 None => failures.push(format!(
                     "the directory {name}, which no label {BACKUP_INCLUDE} names: put its files on {node}, and run `swarmctl volume use {name} --node {node}`"
                 )),
