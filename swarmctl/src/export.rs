@@ -217,7 +217,13 @@ impl Reader {
                 .recv()
                 .await
                 .ok_or_else(|| damaged("it is truncated"))?;
-            self.ahead = Some(received.map_err(damaged)?);
+            self.ahead = Some(received.map_err(|error| match self.item {
+                // The error would quote binary data.
+                None => {
+                    damaged("it is damaged, or it is compressed and must be decompressed first")
+                }
+                Some(_) => damaged(error),
+            })?);
         }
         let own = self
             .ahead

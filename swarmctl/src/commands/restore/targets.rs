@@ -50,7 +50,11 @@ impl Targets {
                     names.extract_if(.., |name| !coverage.covers(name) || is_per_node(name));
                 let warn = |name| format!("{name} is not in backups, so it stays as it is");
                 targets.warnings.extend(outside.map(warn));
-                if names.is_empty() {
+                if names.is_empty() && !targets.warnings.is_empty() {
+                    return Err(format!(
+                        "backups include no data of the stack {stack}; a database with its own repository restores itself from there"
+                    ));
+                } else if names.is_empty() {
                     return Err(format!(
                         "no service of a stack {stack} has data that backups include; deploy the stack first"
                     ));
@@ -78,7 +82,7 @@ impl Targets {
                 Some(copy) => &copy.node_id,
                 None if spare.is_empty() => {
                     return Err(format!(
-                        "no running node has {name}; name its new node with --node"
+                        "no running node has {name}; check the name in `swarmctl volume ls`, or choose its new node with --node"
                     ));
                 }
                 None => spare,
