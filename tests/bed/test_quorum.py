@@ -90,6 +90,10 @@ def test_members_take_turns_and_wait_for_one_that_is_down(bed: Bed) -> None:
     pipeline.write("compose.yaml", members(3))
     pipeline.run("deploy --ignore-quorum a")
     assert "RELEASE=3" in cluster.api(f"tasks/{task('a').id}")["Spec"]["ContainerSpec"]["Env"]
+    for command in "service rollback", "stack restart":
+        old = task("a")
+        pipeline.run(f"{command} --ignore-quorum db_a")
+        assert task("a").id != old.id
 
 
 @pytest.mark.slow
