@@ -176,6 +176,22 @@ class Journey:
         assert "shop-pr-1" not in self.as_admin("swarmctl volume ls; swarmctl image ls")
         self.check_version()
 
+    def rehearse_restore(self) -> None:
+        order = self.visitor.orders[-1].item
+        self.as_admin("swarmctl service run backup_restic")
+        spare, certificates = Rented(self.user, 7), self.authority.orders()
+        drill = f". ./restic.env; restic dump latest cluster.tar | {SETUP} --no-trial --restore - --drill node7"
+        report = self.as_admin(drill)
+        assert re.search(f"shop_web .*answers at .*https://{DOMAIN}", report), report
+        tester = Visitor(self.bed.switch, DOMAIN, self.authority.root, [spare.address])
+        assert order in [order["item"] for order in tester.call("/orders")]
+        assert tester.protected_status({}) == 401
+        tester.call("/orders", "rehearsal")
+        assert "rehearsal" not in [order["item"] for order in self.visitor.call("/orders")]
+        assert self.authority.orders() == certificates
+        spare.cut_power()
+        self.bed.servers.remove(spare)
+
     def cut_power_of_database(self) -> None:
         synced, earlier = time.time(), len(self.phone.messages())
         primary = self.wait_synced(after=synced)["sourceNodeId"]
@@ -218,6 +234,7 @@ def test_the_visitor_is_served_through_releases_an_upgrade_a_power_cut_and_a_res
         journey.replace_traefik_labels,
         journey.bad_release,
         journey.try_preview,
+        journey.rehearse_restore,
         journey.cut_power_of_database,
         journey.restore_on_new_servers,
         journey.release,
