@@ -127,6 +127,14 @@ class Project:
                 file.write_text(text)
         return self.machine.run(f". /run/shop.env; cd /opt/shop; {script}", check, seconds)
 
+    @contextmanager
+    def using(self, context: str) -> Iterator[None]:
+        self.variables["SWARM_CONTEXT"] = context
+        try:
+            yield
+        finally:
+            del self.variables["SWARM_CONTEXT"]
+
     def until(self, script: str) -> str:
         """Repeats a command until it succeeds."""
         return wait(script, lambda: [self.run(script)], pause=1)[0]
@@ -148,8 +156,8 @@ class Project:
         login = ["env", f"PGUSER={USER}", f"PGDATABASE={DATABASE}", "sh", "-c", password, "sh"]
         return self.run(f"swarmctl exec -n web -- {shlex.join([*login, *command])}", seconds=seconds)
 
-    def sql(self, statement: str) -> str:
-        return self.client(["psql", "-XqAt", "-c", statement])
+    def sql(self, statement: str, seconds: float = DEADLINE) -> str:
+        return self.client(["psql", "-XqAt", "-c", statement], seconds)
 
     def admin(self, statement: str) -> str:
         return self.run(f"swarmctl exec -n postgres-member -- recipe psql -XqAt -c {shlex.quote(statement)}")
@@ -172,7 +180,11 @@ class Project:
             assert len(re.findall(r"shop_postgres-(primary|member|etcd) .* (\d)/\2\b", listing)) == 3, listing
             return "streaming" in self.run(CHECK)
 
-        wait("the whole database", is_whole, seconds, pause=1)
+        try:
+            wait("the whole database", is_whole, seconds, pause=1)
+        except TimeoutError:
+            print(self.run("swarmctl service logs --tail 600 shop_postgres-member 2>&1", check=False))
+            raise
 
     def backups(self) -> list[Any]:
         command = "swarmctl exec -n postgres-member -- pgbackrest --stanza=shop info --output=json"

@@ -1,5 +1,6 @@
 """The PostgreSQL recipe with the real programs: its set-up, backups, recovery and findings."""
 
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +10,7 @@ import pytest
 from cluster import Cluster
 from postgres import PASSWORD, Project, Storage, documented, longest_pause, writing
 from servers import Bed
-from waiting import wait
+from waiting import DEADLINE, wait
 
 KINDS = "oci"
 MEMBER = "swarmctl exec -n postgres-member"
@@ -89,6 +90,81 @@ def test_a_recovery_can_be_undone_and_bad_times_change_nothing(shop: Project) ->
     assert flavours() == ["acacia", "clover"]
 
 
+def lose_a_segment(shop: Project) -> str:
+    """Removes a new WAL segment from the archive. Returns a moment that a recovery cannot reach without it."""
+    shop.wait_for_backup()
+    shop.run("swarmctl service run shop_postgres-backup")
+    end = shop.backups()[-1]["timestamp"]["stop"]
+    wait("a moment after the backup", lambda: time.time() > end + 1)
+    shop.sql("CREATE TABLE IF NOT EXISTS kept (name text); TRUNCATE kept; INSERT INTO kept VALUES ('honey')")
+    segment = shop.admin("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+    (key,) = wait("the segment", lambda: [key for key in shop.storage.objects() if f"/{segment}-" in key])
+    shop.storage.delete(key)
+    return shop.sql("SELECT now()")
+
+
+@pytest.mark.slow
+def test_a_recovery_that_fails_leaves_the_database_as_it_was(shop: Project) -> None:
+    assert "the database is as it was" in shop.refused(f"{MEMBER} -- recipe recover '{lose_a_segment(shop)}'")
+    assert wait("the proxy", lambda: shop.sql("SELECT name FROM kept")) == "honey"
+
+
+@pytest.mark.slow
+def test_a_gap_in_the_archive_is_a_finding(shop: Project) -> None:
+    lose_a_segment(shop)
+    shop.run("swarmctl service run shop_postgres-backup")
+    assert "The archive lacks WAL" in shop.check_report()
+    # The following tests cannot wait a day.
+    shop.run(f"""{MEMBER} -- env PYTHONPATH=/opt/recipe python3 -Bc 'import etcd; etcd.put("gap", None)'""")
+
+
+@pytest.mark.slow
+def test_an_outage_of_the_archive_is_a_finding_and_loses_no_wal(cluster: Cluster, shop: Project) -> None:
+    shop.wait_for_backup()
+    tasks = [task.id for task in cluster.tasks("shop_postgres-member")]
+    started = shop.sql("SELECT pg_postmaster_start_time()")
+    with shop.storage.outage():
+        shop.sql("CREATE TABLE outage AS SELECT 'wax' AS name")
+        moment = shop.sql("SELECT now()")
+        shop.admin("SELECT pg_switch_wal()")
+        failing = "SELECT 1 FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, 'epoch')"
+        wait("a failure", lambda: shop.admin(failing), 2 * DEADLINE, pause=1)
+        assert re.search(r"The WAL archive is failing, and \d+ MiB wait", shop.check_report())
+        assert shop.sql("SELECT pg_postmaster_start_time()") == started
+        # The member that has failed to archive the row gives up its role, so the new primary must do that.
+        with writing(shop) as writers:
+            began = time.monotonic()
+            shop.run(f"{MEMBER}.{shop.primary()} -- recipe hand-over")
+            print(f"The handover has stopped writes for {longest_pause(writers, began):.1f} s.")
+    shop.wait_whole()
+    assert [task.id for task in cluster.tasks("shop_postgres-member")] == tasks
+    shop.sql("DROP TABLE outage")
+    shop.recover(moment)
+    assert wait("the proxy", lambda: shop.sql("SELECT name FROM outage")) == "wax"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", ["truncate -s 0 {}", "dd if=/dev/urandom of={} bs=16 count=1 seek=1048575"])
+def test_a_damaged_copy_of_archived_wal_does_not_block_the_archive(shop: Project, damage: str) -> None:
+    def archive_segment() -> str:
+        shop.admin("SELECT pg_current_xact_id()")
+        segment = shop.admin("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+        wait("the segment", lambda: any(f"/{segment}-" in key for key in shop.storage.objects()), pause=1)
+        return segment
+
+    # A rewind can copy a segment while the primary recycles it.
+    segment, primary = archive_segment(), shop.primary()
+    archive_segment()
+    shop.admin("CHECKPOINT")
+    for slot in {1, 2, 3} - {primary}:
+        path = shop.until(f"{MEMBER}.{slot} -- sh -c 'ls /var/lib/postgresql/data-*/pg_wal/{segment}'")
+        shop.run(f"{MEMBER}.{slot} -- {damage.format(path)}")
+    shop.run(f"{MEMBER}.{primary} -- recipe hand-over")
+    shop.wait_for_backup(2 * DEADLINE)
+    archive_segment()
+    assert f"the repository has the original of {segment}" in shop.logs()
+
+
 @pytest.mark.slow
 def test_an_old_backup_is_overdue_and_a_full_one_follows_each_week(shop: Project) -> None:
     """Only the program under test sees a later time."""
@@ -121,6 +197,31 @@ def test_writes_go_on_without_etcd(cluster: Cluster, shop: Project) -> None:
         shop.wait_whole()
     assert shop.sql("SELECT pg_postmaster_start_time()") == started
     assert [task.id for task in cluster.tasks("shop_postgres-member")] == tasks
+
+
+@pytest.mark.slow
+def test_a_missing_replica_is_a_finding_and_returns_after_its_wal_is_gone(shop: Project) -> None:
+    shop.run("swarmctl service scale shop_postgres-member=2")
+    assert "The replica postgres-member-3 is missing" in wait("the finding", shop.check_report)
+    # This does in seconds what 2 GB of writes would do.
+    limits = "wal_keep_size", "max_slot_wal_keep_size"
+    for name in limits:
+        shop.admin(f"ALTER SYSTEM SET {name} = 0")
+    shop.admin("SELECT pg_reload_conf()")
+    needed = shop.admin("SELECT pg_walfile_name(pg_current_wal_lsn())")
+
+    def is_gone() -> bool:
+        shop.admin("SELECT pg_current_xact_id(), pg_switch_wal()")
+        shop.admin("CHECKPOINT")
+        return not shop.admin(f"SELECT name FROM pg_ls_waldir() WHERE substr(name, 9) = '{needed[8:]}'")
+
+    wait("the removal of the WAL", is_gone)
+    for name in limits:
+        shop.admin(f"ALTER SYSTEM RESET {name}")
+    shop.admin("SELECT pg_reload_conf()")
+    shop.run("swarmctl service scale shop_postgres-member=3")
+    shop.wait_whole()
+    assert "copying the database again" in shop.logs()
 
 
 @pytest.mark.slow

@@ -130,8 +130,8 @@ def _check_settings() -> None:
 
 def _configure(generation: Any) -> None:
     data, password = data_directory(generation), secret("POSTGRES_ADMIN_PASSWORD")
-    # Without the limit, PostgreSQL would count a failure only after six minutes of retries.
-    push = f"timeout --verbose 60 pgbackrest --stanza={repository.stanza()} archive-push %p"
+    # pgBackRest refuses a command that lacks its name.
+    push = "sh /opt/recipe/pgbackrest-push %p"
     archive = (
         {"archive_mode": "off", "archive_command": ""} if IS_DRILL else {"archive_mode": "on", "archive_command": push}
     )
