@@ -23,13 +23,16 @@ exec /usr/bin/systemctl "$@"
 class Rented(Bare):
     """A server whose power cut loses the writes that no program has synchronised."""
 
+    disk_bytes = DISK_BYTES
+
     def __hash__(self) -> int:
         return self.number
 
     def power_on(self) -> None:
         disk = self.directory / "disk.ext4"
         if not disk.exists():
-            execute(["mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init=1", str(disk), f"{DISK_BYTES >> 10}k"])
+            size = f"{self.disk_bytes >> 10}k"
+            execute(["mkfs.ext4", "-q", "-m", "0", "-E", "lazy_journal_init=1", str(disk), size])
         wait("the end of the last mount", lambda: not execute(["losetup", "--associated", str(disk)]))
         super().power_on()
 

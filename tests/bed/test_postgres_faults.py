@@ -19,12 +19,17 @@ CUTS = 20 if FULL else 2
 AFTER_FAILURE, AFTER_HANDOVER = 30, 5
 
 
+class DatabaseServer(Rented):
+    # A member keeps up to 2 GB of WAL, and each failover adds some.
+    disk_bytes = 6 << 30
+
+
 @pytest.fixture(scope="module")
 def deployed(programs: Path) -> Iterator[Project]:
     postgres_image.build()
     with Bed(programs) as bed:
         user = User(bed)
-        servers = [Rented(user, number) for number in (1, 2, 3)]
+        servers = [DatabaseServer(user, number) for number in (1, 2, 3)]
         set_up(user, servers, "shop")
         project = Project(user.machine, servers, Storage(bed))
         project.deploy()
@@ -82,6 +87,16 @@ def test_the_loss_of_a_replica_does_not_stop_the_primary(shop: Project) -> None:
         shop.wait_whole()
         print(f"Writes have stopped for {longest_pause(writers, began, without=server):.1f} s.")
     assert shop.sql("SELECT pg_postmaster_start_time()") == started
+
+
+def test_a_rolling_update_hands_the_primary_role_over(shop: Project) -> None:
+    with writing(shop) as writers:
+        began = time.monotonic()
+        shop.deploy("--force postgres-etcd postgres-member postgres-primary")
+        pause = longest_pause(writers, began)
+    print(f"The update has stopped writes for {pause:.1f} s.")
+    assert "received switchover request" in shop.logs()
+    assert pause < AFTER_HANDOVER
 
 
 def test_a_drain_and_a_reboot_hand_the_primary_role_over(shop: Project) -> None:
