@@ -145,7 +145,7 @@ part_https() { slow "${https_tests[@]}"; }
 part full data "faults of standbys, a random walk of data commands, and the restic example" '*volume*' '*standby*' '*backup*' '*restic*' agent/host agent/src/leases.rs
 part_data() { slow "${data_tests[@]}"; }
 
-part full postgres "the PostgreSQL recipe: failures of servers, recovery, and the move from a single database" \
+part full postgres "the PostgreSQL recipe: failures of servers, recovery, and the loss of all servers" \
     examples/postgres .ci/install/postgres 'tests/bed/*postgres*'
 # These tests limit the time without writes, so only one cluster runs at a time.
 part_postgres() { slow --numprocesses 0 "${postgres_tests[@]}"; }
