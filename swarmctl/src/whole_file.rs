@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use skep_files::Draft;
@@ -33,6 +33,16 @@ impl WholeFile {
         matches!(self, Self::Draft(_))
     }
 
+    /// Keeps an existing file at `path` from being replaced by one that lacks data. Returns the new name in that case.
+    pub fn mark_incomplete(&mut self, path: &Path) -> Option<PathBuf> {
+        match self {
+            Self::Draft(draft) if path.exists() => {
+                Some(draft.add_extension("incomplete").to_owned())
+            }
+            _ => None,
+        }
+    }
+
     pub fn finish(self) -> io::Result<()> {
         match self {
             Self::Draft(draft) => draft.commit(),
@@ -51,5 +61,28 @@ impl Write for WholeFile {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incomplete_file_replaces_no_earlier_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.tar");
+        let write = |text: &str| {
+            let mut file = WholeFile::create(&path).unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            let aside = file.mark_incomplete(&path);
+            file.finish().map(|()| aside).unwrap()
+        };
+        assert_eq!(write("first"), None);
+        assert_eq!(
+            fs::read_to_string(write("second").unwrap()).unwrap(),
+            "second"
+        );
+        assert_eq!(fs::read_to_string(&path).unwrap(), "first");
     }
 }

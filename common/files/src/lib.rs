@@ -67,7 +67,7 @@ impl Draft {
         })
     }
 
-    /// Makes the draft that of a neighbour of its file. Returns the new path.
+    /// Adds an extension to the path that the draft gets at its commit, and returns that path.
     pub fn add_extension(&mut self, extension: &str) -> &Path {
         self.path.add_extension(extension);
         &self.path

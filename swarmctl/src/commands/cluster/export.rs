@@ -148,10 +148,8 @@ impl Export {
                 };
                 // The earlier archive may have the only backup of what this one lacks.
                 if !failures.is_empty()
-                    && path.is_file()
-                    && let WholeFile::Draft(draft) = &mut file
+                    && let Some(aside) = file.mark_incomplete(path)
                 {
-                    let aside = draft.add_extension("incomplete");
                     session.print_warnings(&[format!(
                         "{} stays as it was; the new archive is {}",
                         path.display(),

@@ -71,6 +71,12 @@ pub(super) fn in_context(text: &str, context: &str) -> String {
     text.replace("swarmctl ", &format!("swarmctl --context {context} "))
 }
 
+/// Whether a task that runs in the drill has started with other repositories.
+fn has_other_repositories(task: &Task, wanted: &[Repository]) -> bool {
+    task.desired_state() <= TaskState::Running
+        && drill::allowed(task).is_some_and(|old| old != wanted)
+}
+
 /// Replaces the tasks of a service.
 async fn restart(client: &Client, service: Service) -> Result<(), Error> {
     let request = |mut service: Service| {
@@ -118,12 +124,8 @@ impl Drill {
             !is_job(spec) && USES_REPOSITORY.get(&spec.annotations().labels) == Some(true)
         });
         for service in &users {
-            let is_outdated = |task: &Task| {
-                task.service_id == service.id
-                    && task.desired_state() <= TaskState::Running
-                    && drill::allowed(task).is_some_and(|old| old != self.repository)
-            };
-            if tasks.iter().any(is_outdated) {
+            let mut own = tasks.iter().filter(|task| task.service_id == service.id);
+            if own.any(|task| has_other_repositories(task, &self.repository)) {
                 restart(client, service.clone()).await?;
             }
         }
@@ -218,6 +220,28 @@ impl Drill {
             names => Err(Error::Restore(format!(
                 "these services from the backup of {taken} do not answer: {names}"
             ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_current_tasks_of_a_drill_restart_for_other_repositories() {
+        let wanted = ["s3.example.com:443".parse().unwrap()];
+        for (label, state, restarts) in [
+            (Some(""), TaskState::Running, true),
+            (Some("s3.example.com:443"), TaskState::Running, false),
+            (Some(""), TaskState::Shutdown, false),
+            (None, TaskState::Running, false),
+        ] {
+            let mut task = Task::default();
+            task.set_desired_state(state);
+            let label = label.map(|value| (drill::DRILL.to_owned(), value.to_owned()));
+            task.annotations_mut().labels.extend(label);
+            assert_eq!(has_other_repositories(&task, &wanted), restarts);
         }
     }
 }

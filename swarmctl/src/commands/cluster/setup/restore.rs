@@ -72,32 +72,8 @@ impl Restore {
 
     /// Checks that an existing cluster is the one that this command has begun to restore.
     pub fn check(&self, view: &View, findings: &mut Findings) {
-        let has_begun = is_waiting(view)
-            || view
-                .nodes
-                .iter()
-                .any(|node| node.spec().annotations().labels.contains_key(REPLACES));
-        let original = drill::original(&view.cluster);
-        if original.is_some() && !self.is_drill {
-            let text = "the first server is a member of a drill, which cannot become the real cluster; add --drill, or name new servers";
-            return findings.error("--restore", text);
-        }
-        let source = if self.is_drill {
-            original
-        } else {
-            Some(&*view.cluster.id)
-        };
-        if source != Some(&self.head.cluster_id) || !has_begun {
-            let text = "the first server is a member of a running cluster; name new servers, or restore single volumes with `swarmctl volume import`";
-            return findings.error("--restore", text);
-        }
-        // A restore keeps the data that is present, so the report would be about the other archive.
-        let labels = &view.cluster.spec().annotations().labels;
-        if labels
-            .get(drill::ARCHIVE)
-            .is_some_and(|digest| *digest != self.digest)
-        {
-            let text = "the first server has the drill of another archive; name a new server";
+        let drilled = self.is_drill.then_some(&*self.digest);
+        if let Some(text) = refusal(view, &self.head.cluster_id, drilled) {
             findings.error("--restore", text);
         }
     }
@@ -329,6 +305,33 @@ pub(super) fn is_waiting(view: &View) -> bool {
         .contains_key(RESTORED)
 }
 
+/// Returns why the backup of a cluster cannot go to the existing cluster `view`. `drilled` is the digest of a drill's archive.
+fn refusal(view: &View, cluster_id: &str, drilled: Option<&str>) -> Option<&'static str> {
+    let is_successor = |node: &Node| node.spec().annotations().labels.contains_key(REPLACES);
+    let has_begun = is_waiting(view) || view.nodes.iter().any(is_successor);
+    let original = drill::original(&view.cluster);
+    if original.is_some() && drilled.is_none() {
+        return Some(
+            "the first server is a member of a drill, which cannot become the real cluster; add --drill, or name new servers",
+        );
+    }
+    let source = if drilled.is_some() {
+        original
+    } else {
+        Some(&*view.cluster.id)
+    };
+    if source != Some(cluster_id) || !has_begun {
+        return Some(
+            "the first server is a member of a running cluster; name new servers, or restore single volumes with `swarmctl volume import`",
+        );
+    }
+    // A restore keeps the data that is present, so the report would be about the other archive.
+    let stored = view.cluster.spec().annotations().labels.get(drill::ARCHIVE);
+    stored
+        .is_some_and(|digest| Some(&**digest) != drilled)
+        .then_some("the first server has the drill of another archive; name a new server")
+}
+
 async fn records(client: &Client) -> Result<Vec<VolumeRecord>, Error> {
     Ok(resources::list(client)
         .await?
@@ -381,4 +384,43 @@ async fn replace_nodes(
             .await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_restore_or_the_same_drill_continues() {
+        let begun = [(RESTORED, "then")];
+        let drill = [begun[0], (drill::DRILL, "prod"), (drill::ARCHIVE, "monday")];
+        for (labels, cluster_id, drilled, expected) in [
+            (&[][..], "ours", None, Some("running cluster")),
+            (&begun, "ours", None, None),
+            (&begun, "other", None, Some("running cluster")),
+            (&begun, "ours", Some("monday"), Some("running cluster")),
+            (&drill, "prod", None, Some("add --drill")),
+            (&drill[..2], "prod", Some("monday"), None),
+            (&drill, "prod", Some("monday"), None),
+            (&drill, "prod", Some("friday"), Some("another archive")),
+        ] {
+            let mut view = View::of("L");
+            let labels = labels
+                .iter()
+                .map(|&(name, value)| (name.to_owned(), value.to_owned()));
+            view.cluster
+                .spec_mut()
+                .annotations_mut()
+                .labels
+                .extend(labels);
+            let found = refusal(&view, cluster_id, drilled);
+            assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
+            assert!(
+                found
+                    .unwrap_or_default()
+                    .contains(expected.unwrap_or_default()),
+                "{found:?}"
+            );
+        }
+    }
 }

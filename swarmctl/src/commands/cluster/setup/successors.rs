@@ -37,7 +37,7 @@ impl<'a> Removed<'a> {
     }
 }
 
-/// What a restore does with one item of the archive.
+/// The place to which a restore brings one item of the archive.
 #[derive(Debug, PartialEq)]
 pub(super) enum Destination<'a> {
     /// This node gets the data.
