@@ -134,3 +134,13 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
     shop.ctl(f"{SETUP} --restore cluster.tar node3")
     assert shop.read() == ["propolis"] * 3, "a repeated restore has replaced data"
     assert new.run("ls -d /opt/legacy*") == "/opt/legacy"
+
+    user.swarmctl("service rm shop_legacy")
+    user.machine.run("cd /run/shop; gzip -k cluster.tar")
+    assert "decompressed" in shop.ctl("restore --yes --stack shop cluster.tar.gz", 1)
+    shop.ctl("service update --label-add 'skep.backup.dump=echo \"$(cat /absent)\"' shop_db")
+    failed = shop.ctl("cluster export --pause 10s later.tar", 4)
+    assert "has written nothing" in failed and lines_with(failed, "leaves out /opt/legacy", "volume rm"), failed
+    wait("the removal of the record", lambda: shop.ctl("volume rm --yes /opt/legacy"))
+    assert "leave out" not in user.machine.run("swarmctl doctor 2>&1", check=False)
+    assert new.run("cat /opt/legacy/ledger") == "propolis"

@@ -1,6 +1,9 @@
 //! Checks for jobs that fail, hang or do not start.
 
-use skep_model::labels::{SCHEDULE, STOPPED};
+use skep_model::{
+    backup,
+    labels::{SCHEDULE, STOPPED},
+};
 use skep_proto::{
     skep::{ScheduleRecord, job_run::State, skipped_run::Reason, stack_revision::Outcome},
     v1::{Service, Task, TaskState, service_spec::Mode},
@@ -23,6 +26,9 @@ const RETRY_SECONDS: i64 = 30;
 /// The seconds in which a failed task gets its successor, if it gets one.
 const SUCCESSOR_SECONDS: i64 = 5;
 
+/// Only the command that has created the job of a restore removes it.
+const MAX_RESTORE_SECONDS: i64 = 3600;
+
 pub(super) fn check(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<Diagnosis> {
     let annotations = job.spec().annotations();
     let name = &annotations.name;
@@ -39,6 +45,17 @@ pub(super) fn check(facts: &Facts, job: &Service, tasks: &[&Task]) -> Option<Dia
         let problem = format!("the job {name} may run 0 tasks at a time");
         let remedy = format!("swarmctl service update --max-concurrent {total} {name}");
         return Some(found(problem, "The job never starts.", remedy));
+    }
+    let age = facts.seconds_since(job.meta().created_at);
+    if backup::is_restore_job(job.spec()) && age > MAX_RESTORE_SECONDS {
+        let problem = format!("the job {name} of a restore has existed for over an hour");
+        let remedy =
+            format!("unless that restore is still running, run swarmctl service rm {name}");
+        return Some(found(
+            problem,
+            "A killed restore leaves it running.",
+            remedy,
+        ));
     }
     if STOPPED.get(&annotations.labels).is_some() {
         return None;
@@ -150,6 +167,7 @@ mod tests {
     use skep_proto::{
         Timestamp,
         skep::{JobRun, SkippedRun},
+        v1::{ContainerSpec, Mount, task_spec::Runtime},
     };
 
     use super::*;
@@ -191,6 +209,24 @@ mod tests {
                 "{states:?}: {found}"
             );
         }
+    }
+
+    #[test]
+    fn the_job_of_a_killed_restore_is_reported() {
+        let facts = Facts::new(jiff::Timestamp::from_second(NOW).unwrap());
+        let is_reported = |source: String, age| {
+            let (mut job, mut container) = (Service::default(), ContainerSpec::default());
+            container.mounts.push(Mount {
+                source,
+                ..Mount::default()
+            });
+            job.spec_mut().task_mut().runtime = Some(Runtime::Container(container));
+            job.meta_mut().created_at = ago(age);
+            check(&facts, &job, &[]).is_some()
+        };
+        assert!(is_reported(backup::temporary_volume("rows"), 4000));
+        assert!(!is_reported(backup::temporary_volume("rows"), 600));
+        assert!(!is_reported("rows".to_owned(), 4000));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Decides how a backup treats each volume and host directory, from the labels of the services.
 
+mod shell;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +44,11 @@ pub fn temporary_volume(name: &str) -> String {
     format!("{}{RESTORING}", directory::as_volume_name(name))
 }
 
+/// Whether a service is the copy of another one in which a restore loads a dump.
+pub fn is_restore_job(spec: &ServiceSpec) -> bool {
+    mounts(spec).any(|mount| mount.source.ends_with(RESTORING))
+}
+
 /// Returns the ways to protect data that cannot be read within its pause.
 pub fn large_data_advice() -> String {
     format!(
@@ -65,7 +71,7 @@ pub enum Treatment {
 /// Data that is in no backup, although the user has not excluded it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gap {
-    /// The name of a service that writes to it.
+    /// The name of a service that writes to it, or has done so.
     pub service: String,
     /// The name of the volume, or the path of the directory.
     pub name: String,
@@ -82,6 +88,8 @@ pub enum Cause {
     NotTracked,
     /// Several nodes have different data under this name.
     PerNode,
+    /// It is a host directory that no service mounts any more, so no label can include it.
+    Unmounted,
 }
 
 impl Gap {
@@ -89,6 +97,11 @@ impl Gap {
     pub fn remedy(&self) -> String {
         let Self { service, name, .. } = self;
         let first = match self.cause {
+            Cause::Unmounted => {
+                return format!(
+                    "deploy its service again, or run `swarmctl volume rm {name}`, which keeps its files and stops tracking it"
+                );
+            }
             Cause::NotIncluded => {
                 format!(
                     "if it is a single file, mount its directory instead; give {service} the label {BACKUP_INCLUDE}={name}, or leave it out with"
@@ -107,6 +120,7 @@ impl fmt::Display for Gap {
         let why = match self.cause {
             Cause::NotIncluded => "it is a host directory",
             Cause::NotTracked => "the cluster does not track it",
+            Cause::Unmounted => "no service mounts this host directory any more",
             Cause::PerNode => "each node has a copy of its own",
         };
         write!(f, "{} of {}, because {why}", self.name, self.service)
@@ -203,6 +217,17 @@ impl Coverage {
                 add(service, &copy.name, Cause::PerNode);
             }
         }
+        for copy in &account.volumes {
+            if let (Some(record), Some(stored)) = (&copy.record, &copy.stored)
+                && Role::of(record) == Role::Primary
+                && !stored.empty
+                && copy.users.is_empty()
+                && self.treatment(&copy.name).is_none()
+                && let Some(service) = record.services.first()
+            {
+                add(service, &copy.name, Cause::Unmounted);
+            }
+        }
         gaps
     }
 }
@@ -297,6 +322,16 @@ pub(crate) fn problem(spec: &ServiceSpec) -> Option<String> {
         if is_job(spec) || !volume::is_single(spec) {
             return Some(format!(
                 "label {DUMP}: a dump comes from one running task; use it on a service with one replica"
+            ));
+        }
+    }
+    for label in [DUMP, DUMP_RESTORE] {
+        if label
+            .get(labels)
+            .is_some_and(|script| shell::hides_failure(&script))
+        {
+            return Some(format!(
+                "label {label}: the shell would go on after a failure before &&; write ; or a new line instead, because any failed command ends the script"
             ));
         }
     }

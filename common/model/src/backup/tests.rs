@@ -1,5 +1,5 @@
 use skep_proto::{
-    skep::{LocalVolume, VolumeRecord},
+    skep::{LocalVolume, StoredVolume, VolumeRecord},
     v1::{Driver, GlobalService, ReplicatedService, mount::Type},
 };
 
@@ -158,10 +158,40 @@ fn writable_data_outside_the_backup_is_a_gap_until_a_label_names_it() {
 }
 
 #[test]
+fn a_host_directory_with_files_stays_a_gap_after_its_service_is_removed() {
+    for (name, empty, expected) in [
+        ("/opt/db", false, Some(Cause::Unmounted)),
+        ("/opt/db", true, None),
+        ("rows", false, None),
+    ] {
+        let mut account = Account::default();
+        account.0.volumes.push(LocalVolume {
+            name: name.into(),
+            main: true,
+            record: Some(VolumeRecord {
+                services: vec!["shop_db".into()],
+                ..VolumeRecord::default()
+            }),
+            stored: Some(StoredVolume {
+                empty,
+                ..StoredVolume::default()
+            }),
+            ..LocalVolume::default()
+        });
+        let gaps = Coverage::default().gaps(&[], &account);
+        assert_eq!(gaps.first().map(|gap| gap.cause), expected, "{name}");
+    }
+}
+
+#[test]
 fn labels_that_cannot_be_honoured_are_refused_with_a_remedy() {
     for (text, expected) in [
         (format!("a:/a {DUMPING} replaces=/a"), None),
         (format!("0 a:/a {DUMPING} replaces=/a"), None),
+        (
+            "a:/a dump=a&&b;c restore=d replaces=/a".to_owned(),
+            Some("write ; or a new line"),
+        ),
         (
             format!("a:/a {DUMPING}"),
             Some("set skep.backup.replaces too"),
