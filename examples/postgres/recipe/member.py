@@ -136,7 +136,7 @@ def _configure(generation: Any) -> None:
         {"archive_mode": "off", "archive_command": ""} if IS_DRILL else {"archive_mode": "on", "archive_command": push}
     )
     # Patroni caches a name for ten minutes, but each new task has a new address. It could not reach a member that
-    # has restarted, and would refuse a failover. So the members publish addresses, and use the virtual IP of etcd.
+    # has restarted, and would refuse a failover. So the members publish addresses.
     address = socket.gethostbyname(NAME)
     login = {"username": "postgres", "password": password}
     config: dict[str, object] = {
@@ -148,7 +148,8 @@ def _configure(generation: Any) -> None:
             "connect_address": f"{address}:8008",
             "authentication": {"username": "patroni", "password": password},
         },
-        "etcd3": {"hosts": f"{etcd.SERVICE}:2379", "use_proxies": True},
+        # Through the virtual IP, the watch could hang on a dead member while all other requests succeed.
+        "etcd3": {"hosts": [f"{host}:2379" for host in etcd.HOSTS]},
         "watchdog": {"mode": "off"},
         # Replicas have no restore_command. With one, an outage of the repository would hold up each failover.
         "postgresql": {
