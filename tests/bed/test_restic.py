@@ -90,5 +90,6 @@ def test_a_repository_over_sftp_is_written_and_its_damage_fails_the_job(bed: Bed
     assert storage.run("ls /opt/repository/snapshots")
 
     storage.run("rm -r /opt/repository/data/*/*")
-    assert "failed" in laptop.run(f"cd /run/restic; {run.strip()} 2>&1", check=False)
+    # restic retries each missing file for about a minute.
+    assert "failed" in laptop.run(f"cd /run/restic; {run.strip()} 2>&1", check=False, seconds=6 * DEADLINE)
     assert "backup_restic" in laptop.run("swarmctl doctor 2>&1", check=False)
