@@ -78,6 +78,8 @@ def test_members_take_turns_and_wait_for_one_that_is_down(bed: Bed) -> None:
     assert reason in pipeline.run("service ps db_b")
     assert reason in admin.run(f"node drain {old.node.name}", 1)
     assert reason in admin.run("volume move db_b", 1)
+    assert reason in admin.run("volume export db_b /run/b.tar", 1)
+    admin.run("volume export --frozen --pause 10s db_b /run/b.tar")
     assert task("b").id == old.id
 
     pipeline.run("service update --ignore-quorum db_b")

@@ -4,7 +4,10 @@ use std::{future::ready, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skep_model::{features::VOLUMES, reason::Hold, volume::directory::is_directory};
-use skep_orchestrator::volumes::{self, Switch, Users, replacements};
+use skep_orchestrator::{
+    quorum,
+    volumes::{self, Switch, Users, replacements},
+};
 use skep_proto::skep::{
     CheckpointChunk, ExportLocalVolumeRequest, ImportLocalVolumeRequest, SendVolumeCall,
     UseLocalVolumeRequest, VolumeContent, node_call::Call,
@@ -44,6 +47,11 @@ pub(super) async fn export(
         return Err(Status::not_found(format!("the node has no volume {name}")));
     }
     if !live {
+        if let Some(obstacle) = quorum::volume_obstacle(&term.store.snapshot(), &name, &node_id) {
+            return Err(Status::failed_precondition(format!(
+                "the export would stop a task that is needed for {obstacle}; add --frozen, which only pauses it"
+            )));
+        }
         operation.stop_tasks(&Hold::Export).await?;
     }
     let (pipe, mut chunks) = Pipe::from_node(&term, &node_id)?;

@@ -197,8 +197,7 @@ async fn run(
 fn check_quorum(term: &Term, planned: &Move) -> Result<(), Status> {
     let snapshot = term.store.snapshot();
     for name in &planned.names {
-        let mut tasks = volumes::tasks_on(&snapshot, name, &planned.from);
-        if let Some(obstacle) = tasks.find_map(|task| quorum::obstacle(&snapshot, task)) {
+        if let Some(obstacle) = quorum::volume_obstacle(&snapshot, name, &planned.from) {
             return Err(Status::failed_precondition(format!(
                 "the volume {name} cannot move: its task is needed for {obstacle}; {}",
                 Obstacle::REMEDY

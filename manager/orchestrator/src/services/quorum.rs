@@ -197,8 +197,13 @@ pub(super) fn is_concerned(view: &View<'_>) -> bool {
         || changed::<Task>(view).is_none_or(|mut tasks| tasks.any(of_task))
 }
 
+/// Returns why an operation must not stop the tasks that use a volume on a node.
+pub fn volume_obstacle(snapshot: &Snapshot, name: &str, node_id: &str) -> Option<Obstacle> {
+    crate::volumes::tasks_on(snapshot, name, node_id).find_map(|task| obstacle(snapshot, task))
+}
+
 /// Returns why an operation outside of the reconcilers must not stop a task now.
-pub fn obstacle(snapshot: &Snapshot, task: &Task) -> Option<Obstacle> {
+pub(crate) fn obstacle(snapshot: &Snapshot, task: &Task) -> Option<Obstacle> {
     let service = snapshot.get::<Service>(&task.service_id)?;
     let id = GroupId::of(service.spec()).filter(|_| task.desired_state() <= TaskState::Running)?;
     let group = read(snapshot, &id)?;
