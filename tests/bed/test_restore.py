@@ -107,6 +107,10 @@ def test_all_data_returns_in_a_running_cluster_and_on_a_new_server(bed: Bed) -> 
         "70",
         "spoiled",
     ]
+    shop.ctl("stack stop legacy")
+    first.run("cd /opt; mv legacy newer; mv legacy.before-restore-* legacy")
+    shop.ctl("stack start legacy")
+    assert shop.run("legacy", "cat /host/ledger") == "spoiled"
     (kept,) = re.findall(r"volume (shop_rows\S+)\. ", restored)
     assert user.machine.run(f"swarmctl volume export {kept} | tar -xO") == "spoiled"
     assert not re.search(

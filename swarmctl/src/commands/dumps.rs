@@ -61,10 +61,13 @@ async fn follow(
             Some(result) if result.exit_code == 0 && result.error.is_empty() => return Ok(()),
             Some(result) => {
                 let text = format!("{} {}", String::from_utf8_lossy(&errors), result.error);
+                let text = match Vec::from_iter(text.split_whitespace()).join(" ") {
+                    text if text.is_empty() => "it has printed no error".to_owned(),
+                    text => text,
+                };
                 return Err(failed(format!(
-                    "the {role} command has failed with the exit code {}: {}",
-                    result.exit_code,
-                    Vec::from_iter(text.split_whitespace()).join(" ")
+                    "the {role} command has failed with the exit code {}: {text}",
+                    result.exit_code
                 )));
             }
             None if content.is_error => {

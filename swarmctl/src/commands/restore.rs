@@ -46,7 +46,7 @@ pub(crate) struct Restore {
     /// Restore this volume or host directory. Can be repeated
     #[arg(long, value_name = "VOLUME", group = "data", value_parser = NonEmptyStringValueParser::new())]
     volume: Vec<String>,
-    /// Restore only this file or directory of the volume, such as uploads/logo.png
+    /// Replace only this file or directory, such as images/logo.png. The path begins at the root of the volume
     #[arg(long, value_name = "PATH", conflicts_with = "stack", value_parser = inner_path)]
     file: Option<String>,
     /// The node for data that no running node has
@@ -130,7 +130,7 @@ impl Restore {
         Box::pin(staging.finish(session)).await?;
         for name in kept? {
             session.print_line(&match is_directory(&name) {
-                true => format!("The replaced files are in the directory {name}."),
+                true => format!("The replaced files are in the directory {name}, on the same server. No backup includes it."),
                 false => format!(
                     "The replaced data is in the volume {name}. `swarmctl volume rm` deletes it."
                 ),
@@ -190,7 +190,7 @@ impl Restore {
         let advice = match (&found[..], &lacking[..]) {
             ([_, ..], []) => return Ok(()),
             ([], _) => {
-                "use another archive; a dump needs a deployed service with its labels".to_owned()
+                "use another archive; none has excluded data, and a dump needs a deployed service with its labels".to_owned()
             }
             _ => format!(
                 "to restore the others, use --volume {}",

@@ -53,7 +53,8 @@ async fn remove(
     let warnings: Vec<String> = volumes.iter().map(|(volume, _)| {
         format!(
             "{name} has the volume {volume}, so keep its disk. If the machine joins again: swarmctl volume use {volume} --node NODE. \
-             To restore a backup: swarmctl volume import {volume} FILE --node NODE"
+             If the volume has a standby: swarmctl volume failover {volume}. \
+             To restore a cluster export: swarmctl restore --volume {volume} --node NODE FILE"
         )
     }).collect();
     session.print_warnings(&warnings)
