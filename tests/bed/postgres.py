@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from bare import User
 from host import SYSTEM_PATH
@@ -72,9 +73,14 @@ class Storage(Server):
 
     def objects(self) -> dict[str, str]:
         """Returns the time, the checksum and the size of each object."""
-        listing = self._request("GET", "")
-        assert "<IsTruncated>false" in listing
-        return dict(re.findall("<Key>(.*?)</Key>(.*?)</Contents>", listing))
+        found: dict[str, str] = {}
+        query = ""
+        while True:
+            listing = self._request("GET", query)
+            found |= dict(re.findall("<Key>(.*?)</Key>(.*?)</Contents>", listing))
+            if "<IsTruncated>false" in listing:
+                return found
+            query = f"?marker={quote(list(found)[-1], safe='')}"
 
     def delete(self, key: str) -> None:
         self._request("DELETE", f"/{key}")
