@@ -87,6 +87,11 @@ ALTER ROLE :"user" PASSWORD :'password';
 SELECT format('CREATE DATABASE %I OWNER %I', :'database', :'user')
 WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = :'database') \gexec
 """
+# The primary must judge this. A replica that has diverged reports that it streams, at each of its attempts.
+TIMELINE_UNLESS_STREAMING = f"""
+SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)
+WHERE NOT EXISTS (SELECT FROM pg_stat_replication WHERE application_name = '{NAME}' AND state = 'streaming')
+"""
 
 
 def data_directory(generation: Any) -> Path:
@@ -315,14 +320,13 @@ class Member:
 
         Patroni would wait forever if the primary has removed the WAL, or if pg_rewind has missed a divergence.
         """
-        if status.get("replication_state") == "streaming":
-            self.last_comparison = None
-            if not self.has_joined and succeeds(patroni, "/quorum"):
-                self._join()
-        elif time.monotonic() >= self.next_comparison:
+        if not self.has_joined and status.get("replication_state") == "streaming" and succeeds(patroni, "/quorum"):
+            self._join()
+        if time.monotonic() >= self.next_comparison:
             self.next_comparison = time.monotonic() + STALL_TIMEOUT
             last, self.last_comparison = self.last_comparison, None
-            timeline = sql("SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)", primary_login())
+            if not (timeline := sql(TIMELINE_UNLESS_STREAMING, primary_login())):
+                return
             self.last_comparison = timeline, status["xlog"]["replayed_location"]
             if self.last_comparison == last:
                 print("this replica cannot follow the primary; copying the database again")
