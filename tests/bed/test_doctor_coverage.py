@@ -37,6 +37,7 @@ EXCEPTIONS = {
     "does not isolate the stacks behind the proxy": "only an earlier release creates it; a test in Rust has it",
     "the certificate of the manager": "a manager with the key of the CA mends it first; a test in Rust has it",
     "so the next one was skipped": "it takes ten minutes; a test in Rust has it",
+    "of a restore has existed for over an hour": "it takes an hour; a test in Rust has it",
     "has missed a scheduled run while the cluster had no leader": "a test in Rust has it",
 }
 
