@@ -87,10 +87,12 @@ ALTER ROLE :"user" PASSWORD :'password';
 SELECT format('CREATE DATABASE %I OWNER %I', :'database', :'user')
 WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = :'database') \gexec
 """
-# The primary must judge this. A replica that has diverged reports that it streams, at each of its attempts.
+# Only the primary knows whether a replica receives WAL. A diverged replica claims that at each of its attempts.
 TIMELINE_UNLESS_STREAMING = f"""
 SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)
-WHERE NOT EXISTS (SELECT FROM pg_stat_replication WHERE application_name = '{NAME}' AND state = 'streaming')
+WHERE NOT EXISTS (
+    SELECT FROM pg_stat_replication WHERE application_name = '{NAME}' AND state IN ('catchup', 'streaming')
+)
 """
 
 
