@@ -51,6 +51,14 @@ def test_a_fresh_clone_compiles_nothing(warm: Project) -> None:
     assert second.returncode == 0 and "Compiling" not in second.stderr, second
 
 
+def test_a_run_in_ci_uses_the_build_of_a_developer(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.delenv("CARGO_INCREMENTAL", raising=False)
+    assert "Compiling" in project.run().stderr
+    monkeypatch.setenv("CI", "true")
+    assert "Compiling" not in project.run().stderr
+
+
 def test_a_changed_file_with_an_old_date_and_the_same_size_is_compiled(warm: Project) -> None:
     warm.code.write_text(FAILING)
     os.utime(warm.code, (1, 1))

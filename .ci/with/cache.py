@@ -166,6 +166,8 @@ class Cache:
     def run(self, command: list[str]) -> int:
         environment = os.environ | BUILD_SETTINGS | {"SKEP_CACHED_CHECKOUT": str(self.checkout)}
         environment.pop("CARGO_TARGET_DIR", None)
+        # With this variable, Cargo turns incremental builds off, and so compiles all crates of the workspace again.
+        environment.pop("CI", None)
         process = subprocess.Popen(command, cwd=self.checkout, env=environment)
         # This process must outlast an interrupted command, or the next one would discard the unrecorded build.
         for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
