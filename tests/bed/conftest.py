@@ -67,9 +67,15 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
             item.add_report_section(call.when, "tasks", manager.run(TASKS, check=False))
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    # A run that exceeds its time limit never prints its summary.
+    if report.failed:
+        print(f"\n{report.nodeid} failed:\n{report.longreprtext}", flush=True)
+
+
 def pytest_exception_interact(node: pytest.Item, report: pytest.TestReport) -> None:
     if node.config.option.keep and Bed.running:
-        print(f"\n{report.longreprtext}\nEnter a server with {Bed.running[-1].directory}/NAME/enter", flush=True)
+        print(f"\nEnter a server with {Bed.running[-1].directory}/NAME/enter", flush=True)
         signal.pause()
 
 
