@@ -1,4 +1,4 @@
-//! Answers the calls of the leader. All open calls are cancelled with the session.
+//! Answers the calls of the leader. All open calls are cancelled when the node leaves its manager.
 
 use std::{collections::HashMap, future::pending, sync::Arc};
 

@@ -1,6 +1,6 @@
 //! Executes the commands of managers about checkpoints, and about tasks that move between nodes.
 //!
-//! All commands that have not ended are cancelled with the session. A cancelled command leaves its task running.
+//! All commands that have not ended are cancelled when the node leaves its manager. A cancelled command leaves its task running.
 //!
 //! # Moves
 //! The managers store in one transaction that the task runs on the new node and ends on the old one. If the session

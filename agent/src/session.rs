@@ -7,6 +7,8 @@
 //! The next session sends the same session ID. A manager that still knows this ID resumes the session
 //! instead of registering the node again.
 //!
+//! A changed description needs a new session, too. It uses the same connection, and the leader's commands and calls go on.
+//!
 //! If a manager answers that it has lost the leader, the agent keeps the connection for the next session.
 //! This manager will also know the next leader. Without this, thousands of nodes would do a TLS handshake at
 //! the same time after each election.
@@ -16,6 +18,7 @@ mod report;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use skep_model::{executor, heartbeat::MIN_PERIOD};
 use skep_proto::{
     ASSIGNED, INSTANCE,
@@ -66,6 +69,8 @@ const DUPLICATE_PAUSE: Duration = Duration::from_secs(30);
 const MAX_MESSAGE: usize = 64 << 20;
 
 type Client = DispatcherClient<Channel>;
+/// Serves the leader's commands and calls until one of their streams ends. Dropping this cancels them.
+type Requests = BoxFuture<'static, Error>;
 
 /// The facts about a node that do not depend on a session.
 pub(crate) struct NodeInfo {
@@ -178,10 +183,10 @@ impl Sessions {
             Ok(connection) => connection,
             Err(error) => return self.failed(&remote, &error),
         };
-        let end = self.session(&connection, credentials).await;
+        let end = self.sessions(&connection, &credentials).await;
         self.connected.send_replace(false);
         match end {
-            SessionEnd::Changed => tracing::info!("the node has changed and registers again"),
+            SessionEnd::Changed => tracing::info!("the node has changed and connects again"),
             SessionEnd::NoSession(error) => {
                 tracing::warn!(manager = remote.addr, %error, "session ended");
                 self.backoff.grow();
@@ -208,10 +213,35 @@ impl Sessions {
         self.backoff.grow();
     }
 
+    /// Opens a session for each new description, until the node needs another connection.
+    async fn sessions(
+        &mut self,
+        connection: &Connection,
+        credentials: &watch::Receiver<Arc<Credentials>>,
+    ) -> SessionEnd {
+        // These outlast a session, because a transfer that fills a disk changes the description.
+        let mut requests = None;
+        loop {
+            let end = self
+                .session(connection, credentials.clone(), &mut requests)
+                .await;
+            let keeps_connection = matches!(end, SessionEnd::Changed)
+                && requests.is_some()
+                && credentials
+                    .has_changed()
+                    .is_ok_and(|is_renewed| !is_renewed);
+            if !keeps_connection {
+                return end;
+            }
+            tracing::info!("the node has changed and registers again");
+        }
+    }
+
     async fn session(
         &mut self,
         connection: &Connection,
         credentials: watch::Receiver<Arc<Credentials>>,
+        requests: &mut Option<Requests>,
     ) -> SessionEnd {
         let Connection {
             remote,
@@ -241,7 +271,7 @@ impl Sessions {
             if self.is_ready() {
                 // A manager of SwarmKit ignores the reason in the description and would assign new tasks. So the
                 // node ends the session. Then it gets no tasks, and its old ones move to other nodes.
-                drop((client, stream));
+                drop((client, stream, requests.take()));
                 changed.await;
                 return SessionEnd::Changed;
             }
@@ -251,29 +281,12 @@ impl Sessions {
             executor: Arc::clone(&self.node.executor),
             worker: self.worker.clone(),
         };
-        let commands = Commands {
-            node_id: source.node_id.clone(),
-            worker: self.worker.clone(),
-            received: self.received.clone(),
-        };
-        let data = match Connection::dial(&self.node.tls, remote, Arc::clone(identity)) {
-            Ok(data) => data.channel,
-            Err(error) => return SessionEnd::Failed(error),
-        };
-        let callee = calls::Callee {
-            executor: Arc::clone(&self.node.executor),
-            worker: self.worker.clone(),
-            meter: self.meter.clone(),
-            readers: Default::default(),
-            adoptions: self
-                .volumes
-                .as_ref()
-                .map(|storage| storage.adoptions.clone()),
-            volumes: self
-                .volumes
-                .clone()
-                .map(|storage| VolumeCalls::new(storage, self.worker.clone(), data.clone())),
-            data,
+        let requests = match requests {
+            Some(requests) => requests,
+            None => match self.serve_requests(connection) {
+                Ok(new) => requests.insert(new),
+                Err(error) => return SessionEnd::Failed(error),
+            },
         };
         self.node.executor.connected(channel);
         self.volumes
@@ -300,8 +313,7 @@ impl Sessions {
             },
             error = assignments(client.clone(), &id, &self.worker, &mut self.assigned) => error,
             error = logs::serve(channel.clone(), &source) => error,
-            error = commands::serve(channel.clone(), &commands) => error,
-            error = Box::pin(calls::serve(channel.clone(), callee)) => error,
+            error = requests => error,
             error = report::report(client, &id, &self.reporter) => error,
             never = Box::pin(networks) => match never {},
             () = changed => return SessionEnd::Changed,
@@ -311,6 +323,38 @@ impl Sessions {
         } else {
             SessionEnd::Failed(error)
         }
+    }
+
+    fn serve_requests(&self, connection: &Connection) -> Result<Requests, Error> {
+        let commands = Commands {
+            node_id: connection.identity.identity().node_id.clone(),
+            worker: self.worker.clone(),
+            received: self.received.clone(),
+        };
+        let identity = Arc::clone(&connection.identity);
+        let data = Connection::dial(&self.node.tls, &connection.remote, identity)?.channel;
+        let callee = calls::Callee {
+            executor: Arc::clone(&self.node.executor),
+            worker: self.worker.clone(),
+            meter: self.meter.clone(),
+            readers: Default::default(),
+            adoptions: self
+                .volumes
+                .as_ref()
+                .map(|storage| storage.adoptions.clone()),
+            volumes: self
+                .volumes
+                .clone()
+                .map(|storage| VolumeCalls::new(storage, self.worker.clone(), data.clone())),
+            data,
+        };
+        let channel = connection.channel.clone();
+        Ok(Box::pin(async move {
+            tokio::select! {
+                error = commands::serve(channel.clone(), &commands) => error,
+                error = calls::serve(channel, callee) => error,
+            }
+        }))
     }
 
     /// Opens a session and waits for its first message. Then the node is registered.

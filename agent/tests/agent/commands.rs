@@ -43,16 +43,11 @@ pub(crate) struct Commands {
 impl Commands {
     /// Sends a command when the node listens.
     pub async fn send(&self, id: &str, command: impl Into<Option<Command>>) {
-        until("the node listens for commands", || {
-            self.stream.lock().is_some()
-        })
-        .await;
         let command = NodeCommand {
             id: id.to_owned(),
             command: command.into(),
         };
-        let stream = self.stream.lock();
-        stream.as_ref().unwrap().send(Ok(command)).unwrap();
+        self.stream().await.send(Ok(command)).unwrap();
     }
 
     /// Sends a command and waits for its result.
@@ -71,6 +66,15 @@ impl Commands {
         };
         until(&format!("command {id} ends"), || find().is_some()).await;
         find().unwrap()
+    }
+
+    /// Waits until the node listens, and returns its stream.
+    pub async fn stream(&self) -> Sent<NodeCommand> {
+        until("the node listens for commands", || {
+            self.stream.lock().is_some()
+        })
+        .await;
+        self.stream.lock().clone().unwrap()
     }
 
     pub fn close(&self) {

@@ -486,3 +486,23 @@ async fn n03_a_node_without_its_engine_ends_its_session() {
     until("heartbeats", || manager.heartbeats() > 1).await;
     assert_eq!(reason(&manager.requests()[1]), None);
 }
+
+/// A disk that fills up changes the description. That must not end the transfer that fills it.
+#[tokio::test]
+async fn commands_outlast_a_changed_description_while_the_node_can_run_tasks() {
+    let node = Node::new();
+    let manager = node.cluster.manager("m1").await;
+    let engine = UnreliableExecutor::default();
+    let agent = node.agent_with(&[&manager], Arc::new(engine.clone()), OnStop::Keep);
+    let commands = manager.commands.stream().await;
+
+    agent.labels().send_modify(BTreeMap::clear);
+    manager.sessions(2).await;
+    let task = command(&["true"]);
+    manager.put(&task);
+    manager.reported(&task, TaskState::Running).await;
+    assert!(!commands.is_closed());
+
+    engine.fail("it does not answer");
+    until("the node ends its commands", || commands.is_closed()).await;
+}
