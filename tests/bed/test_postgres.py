@@ -144,6 +144,15 @@ def test_an_outage_of_the_archive_is_a_finding_and_loses_no_wal(cluster: Cluster
 
 
 @pytest.mark.slow
+def test_a_handover_waits_for_a_slow_checkpoint(shop: Project) -> None:
+    old, pid = shop.primary(), shop.admin("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+    with writing(shop):
+        # Patroni waits 20 seconds for the result of a switchover.
+        shop.run(f"{MEMBER}.{old} -- sh -c 'kill -STOP {pid}; (sleep 25; kill -CONT {pid}) & recipe hand-over'")
+        assert shop.primary() != old
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["truncate -s 0 {}", "dd if=/dev/urandom of={} bs=16 count=1 seek=1048575"])
 def test_a_damaged_copy_of_archived_wal_does_not_block_the_archive(shop: Project, damage: str) -> None:
     def archive_segment() -> str:

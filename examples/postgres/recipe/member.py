@@ -26,6 +26,7 @@ from common import (
     MEMBERS,
     NAME,
     Problem,
+    call,
     number,
     patroni,
     primary_login,
@@ -43,6 +44,8 @@ VOLUME = Path("/var/lib/postgresql")
 ARCHIVE_INTERVAL = 60
 # The seconds without progress after which a replica gives its data up.
 STALL_TIMEOUT = 30
+# The seconds for which a primary waits for its successor. In a task that stops, stop_grace_period ends that sooner.
+HANDOVER_TIMEOUT = 120
 # Patroni takes these from etcd, where they are written once.
 CLUSTER = {
     # This is the least that Patroni accepts. It is the main part of the time for a failover.
@@ -380,5 +383,16 @@ def serve() -> None:
 
 
 def hand_over() -> None:
-    if succeeds(patroni, "/primary"):
+    if not succeeds(patroni, "/primary"):
+        return
+    deadline = time.monotonic() + HANDOVER_TIMEOUT
+    try:
         print(patroni("/switchover", {"leader": NAME}))
+    except Problem as problem:
+        # Patroni gives this answer after 20 seconds, while the handover goes on.
+        if "status unknown" not in str(problem):
+            raise
+        while not any(succeeds(call, other, 8008, "/primary") for other in MEMBERS if other != NAME):
+            if time.monotonic() > deadline:
+                raise Problem("No other member has become the primary yet. Run `recipe status`.") from None
+            time.sleep(0.5)
