@@ -211,15 +211,16 @@ def test_a_full_disk_on_the_target_leaves_the_database_where_it_is(orders: Order
     size = sum(it.stat().st_size for it in orders.directory(source).rglob("*")) // 2**20
     target.run(f"mkdir -p {disk} && mount -t tmpfs -o size={size // 2}m small {disk}")
     try:
-        assert lines_with(orders.ctl(f"volume move {VOLUME} --to {target}", check=False), target.name, "MiB", "free")
+        refusal = orders.ctl(f"volume move {VOLUME} --to {target}", check=False)
+        assert lines_with(refusal, target.name, "MiB", "free"), refusal
         # Now the disk fills up after the check.
         target.run(f"mount -o remount,size={size + 32}m {disk}")
-        fill = (
-            f"until ls -d {disk}/*~staged/* || ls -d {disk}/*/*~staged/*; do sleep 0.01; done; cat /dev/zero >{disk}/x"
-        )
+        # With absolute paths, a filler that outlasts the small disk would fill that of the real machine.
+        fill = f"cd {disk} || exit; until ls -d *~staged/* || ls -d */*~staged/*; do sleep 0.01; done; cat /dev/zero >x"
         wait("the removal of the empty volume", lambda: orders.copies() == {source.name: "in use"})
         target.start("filler", f"sh -c '{fill}'")
-        assert lines_with(orders.ctl(f"volume move {VOLUME} --to {target}", check=False), target.name, "space")
+        refusal = orders.ctl(f"volume move {VOLUME} --to {target}", check=False)
+        assert lines_with(refusal, target.name, "No space left"), refusal
         assert orders.check() is source
         wait("the removal of the partial copy", lambda: orders.copies() == {source.name: "in use"})
     finally:
