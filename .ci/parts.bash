@@ -12,8 +12,7 @@ part() {
     kind[$2]=$1 summary[$2]=$3 sources[$2]="${*:4} :!*.md"
 }
 
-# Two processes keep both CPUs busy. A third gains no time, and makes commands exceed their limits.
-end_to_end() { run .ci/check/bed "$1" -q --numprocesses 2 --dist loadfile "${@:2}"; }
+end_to_end() { run .ci/check/bed "$1" -q --dist loadfile "${@:2}"; }
 build_optimised() { run cargo build --release --locked --workspace --bins; }
 
 part always sources "formatting, import cycles, links, scripts, dependencies, released Rust interfaces"
@@ -42,7 +41,8 @@ part_tests() {
 part always end-to-end "the journey, a sample of the Compose table, and other tests on simulated servers"
 part_end-to-end() {
     ! is_full || run .ci/install/releases b79b17d2
-    end_to_end target/debug
+    # Many tests wait for timers, so two processes would leave a third of the CPU time unused.
+    end_to_end target/debug --numprocesses 3
 }
 
 part always smoke "the stock Docker client, alert rules, and short runs of fuzzing and random failures"
@@ -129,7 +129,8 @@ data_tests=(test_{data,data_walk,dumps,restic,standby_faults}.py)
 postgres_tests=(test_postgres{,_faults,_restore}.py)
 slow() {
     build_optimised
-    end_to_end target/release -m slow "$@"
+    # Some of these tests limit the time that a step takes, so only two processes share the CPUs.
+    end_to_end target/release --numprocesses 2 -m slow "$@"
 }
 
 part full compose "the whole Compose table, and real applications" \
