@@ -89,6 +89,7 @@ part_rustdoc() { run env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-d
 
 part full simulation "thousands of simulated clusters" manager/raft manager/orchestrator store tests/sim '*volume*'
 part_simulation() {
+    run cargo test --workspace --locked --test sim -- --ignored
     build_optimised
     for subject in services volumes data schedules; do run target/release/skep-sim --seeds 1000 --$subject; done
     run target/release/skep-sim --seeds 1000

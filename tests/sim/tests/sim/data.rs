@@ -47,6 +47,7 @@ fn a_run_repeats_itself() {
 }
 
 #[test]
+#[ignore = "tests only the simulator; the part `simulation` of CI includes it"]
 fn each_rule_finds_a_planted_bug() {
     for (mutation, rule, steps) in [
         (

@@ -56,6 +56,7 @@ fn a_seed_with_services_always_gives_the_same_run() {
 
 /// Each rule about services can fail: a wrong decision breaks it.
 #[test]
+#[ignore = "tests only the simulator; the part `simulation` of CI includes it"]
 fn wrong_decisions_about_services_are_found() {
     let end = "after all faults, services run as requested";
     // Some wrong decisions are rarely possible. To save time, the search starts at a seed that triggers them.
@@ -224,6 +225,7 @@ fn a_second_vote_in_a_term_is_found() {
 }
 
 #[test]
+#[ignore = "tests only the simulator; the part `simulation` of CI includes it"]
 fn a_stale_read_is_found() {
     assert_eq!(
         find_from(52, Mutation::StaleRead),
@@ -286,6 +288,7 @@ fn databases_keep_their_data_and_have_one_writer() {
 }
 
 #[test]
+#[ignore = "tests only the simulator; the part `simulation` of CI includes it"]
 fn wrong_decisions_about_volumes_are_found() {
     for (mutation, rule) in [
         (Mutation::OverlapWriters, "a volume has one writer"),
@@ -325,6 +328,7 @@ fn no_scheduled_run_is_doubled_or_dropped_when_leaders_and_clocks_change() {
 }
 
 #[test]
+#[ignore = "tests only the simulator; the part `simulation` of CI includes it"]
 fn wrong_decisions_about_schedules_are_found() {
     for (mutation, rule) in [
         (
