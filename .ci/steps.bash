@@ -15,7 +15,7 @@ limited=(env "--default-signal=INT,QUIT" timeout --verbose --kill-after 90)
 logs=target/ci
 # Runs a command, and keeps a copy of its output for the list of the slowest tests.
 run() {
-    "${limited[@]}" "$(is_full && echo 5h || echo 1h)" "$@" </dev/null > >(tee --append $logs/output) &
+    "${limited[@]}" "$(is_full && echo 5h || echo 90m)" "$@" </dev/null > >(tee --append $logs/output) &
     wait $!
 }
 # Runs a command beside the following ones. `finish` waits for such commands and prints their output. One that gets only
