@@ -11,6 +11,11 @@ use tonic::Code;
 
 use crate::{Client, Error};
 
+/// The problem of a check that has `outdated_seconds`.
+pub const OUTDATED: &str = "the proxy has not loaded the latest routes";
+/// The remedy for [`OUTDATED`].
+pub const OUTDATED_REMEDY: &str = "read the proxy's log (swarmctl service logs skep-https), and restart it: swarmctl service update --force skep-https";
+
 /// Returns the last results for these services, or for all if there are none. An older leader has no results.
 ///
 /// # Errors

@@ -12,6 +12,7 @@
 mod failure;
 mod history;
 mod listened;
+mod loaded;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -25,7 +26,7 @@ use prost::Message as _;
 use skep_model::reachability::TIMEOUT;
 use skep_proto::skep::node_call::Call;
 use skep_proto_internal::reachability::{
-    ListChecksRequest, ListChecksResponse, reachability_server::Reachability,
+    AddressCheck, ListChecksRequest, ListChecksResponse, reachability_server::Reachability,
 };
 use tokio::{
     sync::Semaphore,
@@ -37,6 +38,7 @@ use tracing::debug;
 
 use self::{
     history::History,
+    loaded::Loaded,
     targets::{Replica, Target, Targets},
     verdict::Inspected,
     visit::Visitor,
@@ -57,6 +59,7 @@ const MAX_INSPECTIONS: usize = 24;
 /// The state of a term.
 struct Checks {
     history: History,
+    loaded: Loaded,
     /// The addresses, and the index of the store that they are from.
     targets: Option<(u64, Arc<Targets>)>,
     inspections: Arc<Semaphore>,
@@ -66,6 +69,7 @@ impl Default for Checks {
     fn default() -> Self {
         Self {
             history: History::default(),
+            loaded: Loaded::default(),
             targets: None,
             inspections: Arc::new(Semaphore::new(MAX_INSPECTIONS)),
         }
@@ -125,12 +129,25 @@ pub(crate) async fn keep_checking(broker: CommandBroker) {
     }
 }
 
-async fn check_all(term: Arc<Term>, targets: Arc<Targets>, chosen: Vec<Arc<Target>>) {
+/// Returns the time for which the proxy has had outdated routes, if this round has gone through such routes.
+async fn check_all(
+    term: Arc<Term>,
+    targets: Arc<Targets>,
+    chosen: Vec<Arc<Target>>,
+) -> Option<Duration> {
     let routed = chosen.iter().find_map(|target| target.routed());
     let visitor = match routed {
         Some(request) => Visitor::connect(&targets.entrances, &request.host).await,
         None => Visitor::Absent,
     };
+    let outdated = with(&term, |checks| {
+        if routed.is_some() {
+            checks
+                .loaded
+                .record(visitor.labels(), &targets.labels, time::now());
+        }
+        checks.loaded.outdated_for()
+    });
     let (term, visitor) = (&term, &visitor);
     let checks = stream::iter(chosen).for_each_concurrent(PARALLEL, |target| async move {
         let start = time::now();
@@ -155,6 +172,7 @@ async fn check_all(term: Arc<Term>, targets: Arc<Targets>, chosen: Vec<Arc<Targe
         });
     });
     checks.await;
+    outdated
 }
 
 /// Leaves out the tasks whose nodes do not answer.
@@ -188,14 +206,19 @@ impl Reachability for CommandBroker {
             !target.replicas.is_empty() && (ids.is_empty() || ids.contains(&target.service_id))
         });
         let chosen = Vec::from_iter(chosen.cloned());
-        if request.is_fresh {
+        let outdated = if request.is_fresh {
             term.run(check_all(term.clone(), targets, chosen.clone()))
-                .await?;
-        }
+                .await?
+        } else {
+            with(&term, |checks| checks.loaded.outdated_for())
+        };
         let checks = with(&term, |checks| {
-            let results = chosen
-                .iter()
-                .filter_map(|target| checks.history.describe(target, time::now()));
+            let results = chosen.iter().filter_map(|target| {
+                Some(AddressCheck {
+                    outdated_seconds: target.routed().and(outdated).map(|time| time.as_secs()),
+                    ..checks.history.describe(target, time::now())?
+                })
+            });
             results.collect()
         });
         Ok(Response::new(ListChecksResponse { checks }))

@@ -171,6 +171,22 @@ def test_each_way_to_break_a_site_gives_one_message_with_its_cause(sites: Sites)
     assert len(findings(hooks)) == len(causes)
 
 
+def test_a_deploy_fails_while_the_proxy_does_not_ask_for_its_new_password(sites: Sites) -> None:
+    sites.ship("team", domain("team"))
+    # The proxy keeps the old directory, so it sees no later file.
+    sites.manager.run("mv /run/skep-https /run/skep-https-old")
+    locked = domain("team"), "skep.domain.password=staff"
+    output = sites.ship("team", *locked, check=False, options="--timeout 15s")
+    assert sites.get("team") == 200
+    assert "the proxy has not loaded the latest routes" in output and output.endswith("exit 4"), output
+    wait("the finding", lambda: sites.findings("passwords and allow-lists do not apply"), 120, pause=2)
+
+    sites.ctl("service update --force skep-https")
+    sites.ship("team", *locked)
+    assert sites.get("team") == 401
+    assert not sites.findings("passwords and allow-lists do not apply")
+
+
 @pytest.mark.slow
 def test_a_hundred_good_deploys_give_no_message_and_a_frozen_proxy_gives_one(bed: Bed) -> None:
     sites = Sites(bed).start()

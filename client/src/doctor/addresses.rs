@@ -8,10 +8,12 @@ use super::{
     finding::{Diagnosis, Severity},
     topic::{Kind, Topic},
 };
-use crate::reachability::{AddressCheck, Cause, State, describe};
+use crate::reachability::{AddressCheck, Cause, OUTDATED, OUTDATED_REMEDY, State, describe};
 
 /// The time for which a running deploy has the chance to report a failure itself.
 const DEPLOY: Duration = Duration::from_secs(900);
+/// The number of seconds after which a proxy with outdated routes is stuck.
+const STUCK: u64 = 30;
 
 /// Adds one finding for each service. It runs after all other checks, because one of them may have found the cause.
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
@@ -38,6 +40,22 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Diagnosis>) {
             problem: first.problem.clone(),
             consequence: "All domains are unreachable.".to_owned(),
             remedy: first.remedy.clone(),
+        });
+    }
+    if facts
+        .checks
+        .iter()
+        .any(|check| check.outdated_seconds >= Some(STUCK))
+        && findings
+            .iter()
+            .all(|finding| finding.topic.kind != Kind::Proxy)
+    {
+        findings.push(Diagnosis {
+            topic: Kind::Proxy.of(""),
+            severity: Severity::Critical,
+            problem: OUTDATED.to_owned(),
+            consequence: "New domains, passwords and allow-lists do not apply.".to_owned(),
+            remedy: OUTDATED_REMEDY.to_owned(),
         });
     }
     let mut by_service = BTreeMap::<&str, Vec<&AddressCheck>>::new();
@@ -216,6 +234,16 @@ mod tests {
             ),
         ] {
             let found = incidents(&failing(cause, State::Down), earlier.clone(), severity);
+            assert_eq!(found.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_proxy_that_is_stuck_is_reported_and_one_that_is_late_is_not() {
+        for (seconds, expected) in [(None, ""), (Some(20), ""), (Some(40), "proxy")] {
+            let mut facts = failing(Cause::None, State::Up);
+            facts.checks[0].outdated_seconds = seconds;
+            let found = incidents(&facts, Kind::Deploy.of("shop"), Severity::Warning);
             assert_eq!(found.join(" "), expected);
         }
     }

@@ -70,7 +70,7 @@ kinds! {
     Job = "job", "services", 0, "A job has failed, hangs, cannot start, or has missed a scheduled run.";
     Deploy = "deploy", "services", 0, "The last deploy of a stack has failed or was interrupted.";
     DockerSocket = "docker-socket", "services", 0, "A service does not see the cluster through Docker's socket.";
-    Proxy = "proxy", "https", 40, "Services have domains, and the proxy does not run, does not answer, or lacks its port.";
+    Proxy = "proxy", "https", 40, "Services have domains, and the proxy does not run, does not answer, lacks its port, or does not load new routes.";
     Domain = "domain", "https", 120, "A domain has no certificate, its renewal fails, or a custom certificate \
         expires within 14 days.";
     Image = "image", "images", 40, "No running node stores a pushed image.";

@@ -72,6 +72,13 @@ pub(crate) async fn run(
     let mut failing_since = BTreeMap::new();
     let (warnings, failures) = loop {
         for check in outlast(|_| reachability::fresh(client, ids(services.iter()))).await? {
+            // The repetition of a failed deploy finds its labels in the store already.
+            let is_route_new = baseline.is_some()
+                && plan.steps.iter().any(|step| {
+                    step.name() == check.service
+                        && (plan.changes_nothing() || decision::changes_routes(step))
+                });
+            let check = decision::distrust_outdated(check, is_route_new);
             match check.state() {
                 Reached::Up => drop(failing_since.remove(&key(&check))),
                 _ => drop(
@@ -177,7 +184,9 @@ async fn roll_back(client: &Client, service: &Service, options: Options) -> Resu
     }
     // The proxy needs a moment for the old route. The summary of the deploy shows the last result.
     let start = Instant::now();
-    let is_fine = |check: &AddressCheck| matches!(check.state(), Reached::Up | Reached::Unused);
+    let is_fine = |check: &AddressCheck| {
+        matches!(check.state(), Reached::Up | Reached::Unused) && check.outdated_seconds.is_none()
+    };
     while !reachability::fresh(client, vec![service.id.clone()])
         .await?
         .iter()

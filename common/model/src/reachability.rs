@@ -15,6 +15,10 @@ pub const NO_ROUTE: u16 = 418;
 /// A name that no site can have. Only the cluster's proxy answers it with [`NO_ROUTE`].
 pub const UNUSED_HOST: &str = "skep-check.invalid";
 
+/// The header in the answer for [`UNUSED_HOST`]. It has the [digest](crate::routes::labels::digest) of the labels that the
+/// proxy has loaded.
+pub const LOADED_LABELS: &str = "skep-labels";
+
 /// The time in which an address must answer.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 

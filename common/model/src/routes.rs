@@ -12,6 +12,7 @@ mod bypass;
 mod definitions;
 mod fault;
 mod guards;
+pub mod labels;
 mod names;
 mod nesting;
 mod options;

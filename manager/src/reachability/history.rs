@@ -251,6 +251,7 @@ impl History {
                 .as_ref()
                 .map_or(&target.service, |outage| &outage.first_service)
                 .clone(),
+            outdated_seconds: None,
         })
     }
 }

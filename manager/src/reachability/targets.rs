@@ -15,7 +15,7 @@ use skep_model::{
     },
     node,
     overlay::STOPPING,
-    routes::{Page, Table},
+    routes::{Page, Table, labels},
     service::is_job,
 };
 use skep_orchestrator::{dirty::is_dirty, time::Time};
@@ -39,6 +39,8 @@ pub(super) struct Targets {
     pub all: Vec<Arc<Target>>,
     /// The addresses at which nodes publish the HTTPS port of the proxy, this node first.
     pub entrances: Vec<SocketAddr>,
+    /// The digest of the labels that the proxy must have loaded.
+    pub labels: String,
 }
 
 /// One address of a service.
@@ -181,6 +183,7 @@ impl Targets {
             entrances: proxy
                 .map(|proxy| entrances(snapshot, proxy))
                 .unwrap_or_default(),
+            labels: labels::digest(services()),
         }
     }
 }

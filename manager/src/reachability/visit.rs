@@ -10,7 +10,7 @@ use std::{
 
 use http::header::{HOST, LOCATION, SET_COOKIE};
 use reqwest::{Client, Response, redirect::Policy};
-use skep_model::reachability::{NO_ROUTE, TIMEOUT, UNUSED_HOST, USER_AGENT};
+use skep_model::reachability::{LOADED_LABELS, NO_ROUTE, TIMEOUT, UNUSED_HOST, USER_AGENT};
 use tokio::time::timeout;
 
 use super::targets::Request;
@@ -49,6 +49,8 @@ pub(super) enum Visitor {
     Connected {
         client: Client,
         origin: String,
+        /// The digest of the labels that the proxy has loaded. The file of an older manager has none.
+        labels: Option<String>,
     },
     /// No node accepts connections for the proxy.
     Refused,
@@ -77,7 +79,13 @@ impl Visitor {
                 .await
             {
                 Ok(response) if response.status() == NO_ROUTE => {
-                    return Self::Connected { client, origin };
+                    let labels = response.headers().get(LOADED_LABELS);
+                    let labels = labels.and_then(|value| Some(value.to_str().ok()?.to_owned()));
+                    return Self::Connected {
+                        client,
+                        origin,
+                        labels,
+                    };
                 }
                 Err(error) if error.is_timeout() || is_refusal(&error) => {}
                 // Another server has the port. It may well close the connection for a name that it does not know.
@@ -87,9 +95,16 @@ impl Visitor {
         outcome
     }
 
+    pub fn labels(&self) -> Option<&str> {
+        match self {
+            Self::Connected { labels, .. } => labels.as_deref(),
+            Self::Refused | Self::Absent => None,
+        }
+    }
+
     pub async fn visit(&self, request: &Request) -> Option<Visit> {
         let (client, origin) = match self {
-            Self::Connected { client, origin } => (client, origin),
+            Self::Connected { client, origin, .. } => (client, origin),
             Self::Refused => return Some(Visit::NoProxy),
             Self::Absent => return None,
         };

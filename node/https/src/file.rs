@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use skep_model::{
     https::ECHO_PORT,
-    reachability::{UNUSED_HOST, USER_AGENT},
+    reachability::{LOADED_LABELS, UNUSED_HOST, USER_AGENT},
     routes::proxy::{HTTP, HTTPS},
 };
 
@@ -40,6 +40,10 @@ pub(crate) fn configuration(world: &World, mut whole: Value) -> String {
     ] {
         http["routers"][name] = json!({ "entryPoints": [HTTPS], "rule": rule, "priority": priority, "service": "noop@internal" });
     }
+    // The first also tells them whether the proxy has loaded the latest file.
+    http["routers"]["skep-check"]["middlewares"] = json!(["skep-check"]);
+    http["middlewares"]["skep-check"] =
+        json!({ "headers": { "customResponseHeaders": { LOADED_LABELS: world.labels } } });
     if let Some(account) = world
         .account
         .as_ref()
@@ -113,6 +117,7 @@ mod tests {
             thumbprint: "thumb_print-{{".to_owned(),
             ..Default::default()
         });
+        world.labels = "0123abcd".to_owned();
         world.balancers = vec![[10, 0, 1, 3].into()];
         world.add("a.example", 0..1500, Some("ca"));
         world.add("a.example", 900..2400, Some("ca"));

@@ -85,6 +85,8 @@ pub(crate) struct World {
     pub now: i64,
     pub settings: HttpsSettings,
     pub sites: BTreeMap<Domain, Site>,
+    /// The [digest](routes::labels::digest) of the routing labels.
+    pub labels: String,
     pub certificates: Vec<Stored>,
     pub private: Private,
     pub account: Option<Account>,
@@ -204,6 +206,7 @@ impl Reader {
                     (domain.clone(), Site { stack })
                 })
                 .collect(),
+            labels: routes::labels::digest(snapshot.all::<Service>().map(|service| &**service)),
             certificates: self.certificates(snapshot),
             private: Private::read(snapshot),
             account: accounts.first().map(|secret| Account {

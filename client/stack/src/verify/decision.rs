@@ -2,12 +2,18 @@
 
 use std::time::Duration;
 
-use skep_client::reachability::{AddressCheck, Cause, State};
-use skep_model::{routes::rollback::may_weaken, service::container, volume};
+use skep_client::reachability::{AddressCheck, Cause, OUTDATED, OUTDATED_REMEDY, State};
+use skep_model::{
+    routes::{labels, rollback::may_weaken},
+    service::container,
+    volume,
+};
 use skep_proto::v1::{Service, ServiceSpec, update_config::FailureAction};
 
-use crate::{Action, Plan, rules::has_health_check};
+use crate::{Action, Plan, Step, rules::has_health_check};
 
+/// The time in which the proxy must load new routes, also on a starved server.
+const RELOAD: Duration = Duration::from_secs(60);
 /// The time in which each proxy gets a new route.
 const ROUTE: Duration = Duration::from_secs(5);
 /// The time for which a failure must last.
@@ -40,6 +46,29 @@ enum Change {
     OtherServices,
     /// The service of the address. The repetition of a failed deploy counts too.
     Service,
+}
+
+/// Whether a step changes the routing labels of its service.
+pub(super) fn changes_routes(step: &Step) -> bool {
+    let old = step.stored.as_ref().map(|stored| labels::of(stored.spec()));
+    old.unwrap_or_default() != labels::of(&step.spec)
+}
+
+/// Turns a check through an outdated proxy into a failure if its route is new. Other addresses need not wait for the proxy.
+pub(super) fn distrust_outdated(check: AddressCheck, is_route_new: bool) -> AddressCheck {
+    if check.outdated_seconds.is_none() || !is_route_new {
+        return AddressCheck {
+            outdated_seconds: None,
+            ..check
+        };
+    }
+    AddressCheck {
+        state: State::Suspect.into(),
+        problem: OUTDATED.to_owned(),
+        remedy: OUTDATED_REMEDY.to_owned(),
+        is_partial: false,
+        ..check
+    }
 }
 
 pub(super) struct Case<'a> {
@@ -97,6 +126,13 @@ impl<'a> Case<'a> {
         );
         match check.state() {
             State::Up => return Decision::Accept,
+            _ if check.outdated_seconds.is_some() => {
+                return if waited < RELOAD.min(timeout) {
+                    Decision::Wait
+                } else {
+                    Decision::Fail
+                };
+            }
             // Many images have a port for an optional feature, and a slow start must not delay the deploy.
             State::Unused if !has_worked => {
                 let is_news = self.before == Before::Absent || !self.has_working_sibling;
@@ -244,6 +280,22 @@ mod tests {
             ..failing(State::Starting, Application)
         };
         assert_eq!(outcome(slow, Working, Change::Service, false), (Fail, 200));
+    }
+
+    #[test]
+    fn an_answer_through_an_outdated_proxy_does_not_count_for_a_new_route() {
+        for (outdated_seconds, is_route_new, expected) in [
+            (Some(0), true, (Fail, 60)),
+            (Some(500), false, (Accept, 0)),
+            (Option::None, true, (Accept, 0)),
+        ] {
+            let check = AddressCheck {
+                outdated_seconds,
+                ..Default::default()
+            };
+            let check = distrust_outdated(check, is_route_new);
+            assert_eq!(outcome(check, Working, Change::Service, true), expected);
+        }
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::v1::{PortConfig, ServiceSpec, task_spec::Runtime};
 
-use super::{Route, Table, settings::Guards};
+use super::{Route, Table, labels::is_routing, settings::Guards};
 use crate::{
-    labels::{CHECK, DOMAIN, OWN_NAMES},
+    labels::DOMAIN,
     service::container,
     team::{
         middlewares::OPEN,
@@ -58,11 +58,6 @@ pub fn after_failure(present: &ServiceSpec, mut old: ServiceSpec) -> ServiceSpec
 }
 
 fn copy_routing_labels(from: &BTreeMap<String, String>, to: &mut BTreeMap<String, String>) {
-    let is_routing = |label: &str| {
-        label.starts_with(DOMAIN.name)
-            || label.to_lowercase().starts_with("traefik.")
-            || [CHECK.name, OWN_NAMES.name].contains(&label)
-    };
     to.retain(|label, _| !is_routing(label));
     let copied = from.iter().filter(|(label, _)| is_routing(label));
     to.extend(copied.map(|(label, value)| (label.clone(), value.clone())));
