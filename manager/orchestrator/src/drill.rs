@@ -1,4 +1,4 @@
-//! Decides which tasks a [drill](skep_model::drill) can run, and marks them for their nodes.
+//! Decides which tasks a [drill] can run, and marks them for their nodes.
 
 use skep_model::{
     drill::{self, DRILL},
