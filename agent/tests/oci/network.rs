@@ -337,6 +337,27 @@ async fn published_ports_outlive_the_daemon() {
 }
 
 #[tokio::test]
+async fn a_client_that_arrives_before_the_port_is_forwarded_does_not_hang() {
+    let Some(bench) = bench().await else { return };
+    if !has_bridge(&bench) {
+        return;
+    }
+    let task = server(&bench, SERVER, &[port(Protocol::Tcp, 80, 0)]);
+    let mut web = bench.started(&task).await;
+    let address = (Ipv4Addr::LOCALHOST, published(&*web)[0]);
+    // Each start passes through this state: the port is reserved, and the kernel does not forward it yet.
+    let (bridge, _) = connection(&task);
+    let removed = Command::new("nft")
+        .args(["flush", "map", "ip", &bridge, "ports"])
+        .status();
+    assert!(removed.unwrap().success());
+    let answer = ask(address.into());
+    web.remove().await.unwrap();
+    assert_eq!(answer.as_deref(), Some(""), "the connection is closed");
+    bench.assert_clean(&task);
+}
+
+#[tokio::test]
 async fn a_port_in_use_is_a_clear_error() {
     for bench in benches().await {
         if !has_bridge(&bench) {

@@ -84,10 +84,8 @@ pub struct Namespace {
     _file: File,
     /// `None` if there is only a loopback interface.
     connection: Option<Connection>,
-    /// Sockets that reserve the published ports. They receive no packets, because the kernel forwards those to the
-    /// container.
-    reserved: Vec<OwnedFd>,
     serves_ipv6: bool,
+    /// Has the sockets that reserve the published ports.
     relays: Option<Relays>,
 }
 
@@ -182,7 +180,6 @@ impl Request {
         Ok(Namespace {
             _file: file,
             connection,
-            reserved: Vec::new(),
             serves_ipv6: self
                 .bridge
                 .as_ref()
@@ -198,10 +195,12 @@ impl Namespace {
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
-        (connection.ports, self.reserved) = reserve(&connection.ports)?;
-        let mut sockets = Vec::new();
+        let (chosen, mut sockets) = reserve(&connection.ports)?;
+        connection.ports = chosen;
         if self.serves_ipv6 {
-            (connection.relayed, sockets) = relays::listen(&connection.ports);
+            let (relayed, of_ipv6) = relays::listen(&connection.ports);
+            connection.relayed = relayed;
+            sockets.extend(of_ipv6);
         }
         files::save(&bundle.join(FILE), connection)
             .map_err(|error| format!("cannot store the network of the container: {error}"))?;
@@ -218,8 +217,9 @@ impl Namespace {
         } = &*connection;
         if !relayed.is_empty() {
             firewall::relay(bridge, relayed).map_err(failed)?;
-            self.relays = Some(Relays::start(relayed, sockets, *address).map_err(failed)?);
         }
+        let served = ports.iter().chain(relayed).zip(sockets);
+        self.relays = Some(Relays::start(served, *address).map_err(failed)?);
         firewall::forward(bridge, ports, *address).map_err(failed)
     }
 }
@@ -292,10 +292,12 @@ fn bind(port: &Port) -> io::Result<(u16, OwnedFd)> {
     Ok(match port.protocol {
         Protocol::Tcp => {
             let socket = TcpListener::bind(address)?;
+            socket.set_nonblocking(true)?;
             (socket.local_addr()?.port(), socket.into())
         }
         Protocol::Udp => {
             let socket = UdpSocket::bind(address)?;
+            socket.set_nonblocking(true)?;
             (socket.local_addr()?.port(), socket.into())
         }
     })

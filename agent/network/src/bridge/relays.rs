@@ -1,4 +1,7 @@
 //! Serves the IPv6 clients of a container's published ports. Containers have only IPv4 addresses on the host's side.
+//!
+//! An IPv4 client reaches a port's socket only while the kernel does not forward the port, such as during the start. Its
+//! connection is closed, because it would otherwise wait until its own timeout.
 
 use std::{
     io,
@@ -34,10 +37,9 @@ pub(super) fn listen(ports: &[Port]) -> (Vec<Port>, Vec<OwnedFd>) {
 }
 
 impl Relays {
-    /// Serves the result of [`listen`]. The firewall must already check these ports.
-    pub(super) fn start(
-        ports: &[Port],
-        sockets: Vec<OwnedFd>,
+    /// Serves the listening sockets of these ports. The firewall must already check those of [`listen`].
+    pub(super) fn start<'a>(
+        sockets: impl Iterator<Item = (&'a Port, OwnedFd)>,
         container: Ipv4Addr,
     ) -> io::Result<Self> {
         // Otherwise, clients could use up the files that this process needs to store the exit code.
@@ -53,7 +55,7 @@ impl Relays {
             .enable_all()
             .build()?;
         let (retire, mut relays) = (CancellationToken::new(), JoinSet::new());
-        for (port, socket) in ports.iter().zip(sockets) {
+        for (port, socket) in sockets {
             relay::turn_away(port.protocol, &socket);
             let to = (container, port.target).into();
             let relay = relay::serve(
