@@ -179,6 +179,9 @@ def test_a_deploy_fails_while_the_proxy_does_not_ask_for_its_new_password(sites:
     output = sites.ship("team", *locked, check=False, options="--timeout 15s")
     assert sites.get("team") == 200
     assert "the proxy has not loaded the latest routes" in output and output.endswith("exit 4"), output
+    # The store has the password now, so this deploy changes no route.
+    output = sites.ship("team", *locked, "owner=sales", check=False, options="--timeout 5s")
+    assert "the proxy has not loaded the latest routes" in output and output.endswith("exit 4"), output
     wait("the finding", lambda: sites.findings("passwords and allow-lists do not apply"), 120, pause=2)
 
     sites.ctl("service update --force skep-https")

@@ -72,13 +72,7 @@ pub(crate) async fn run(
     let mut failing_since = BTreeMap::new();
     let (warnings, failures) = loop {
         for check in outlast(|_| reachability::fresh(client, ids(services.iter()))).await? {
-            // The repetition of a failed deploy finds its labels in the store already.
-            let is_route_new = baseline.is_some()
-                && plan.steps.iter().any(|step| {
-                    step.name() == check.service
-                        && (plan.changes_nothing() || decision::changes_routes(step))
-                });
-            let check = decision::distrust_outdated(check, is_route_new);
+            let check = decision::fail_if_outdated(check);
             match check.state() {
                 Reached::Up => drop(failing_since.remove(&key(&check))),
                 _ => drop(

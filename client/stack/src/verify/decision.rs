@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use skep_client::reachability::{AddressCheck, Cause, OUTDATED, OUTDATED_REMEDY, State};
-use skep_model::{
-    routes::{labels, rollback::may_weaken},
-    service::container,
-    volume,
-};
+use skep_model::{routes::rollback::may_weaken, service::container, volume};
 use skep_proto::v1::{Service, ServiceSpec, update_config::FailureAction};
 
-use crate::{Action, Plan, Step, rules::has_health_check};
+use crate::{Action, Plan, rules::has_health_check};
 
 /// The time in which the proxy must load new routes, also on a starved server.
 const RELOAD: Duration = Duration::from_secs(60);
@@ -48,19 +44,10 @@ enum Change {
     Service,
 }
 
-/// Whether a step changes the routing labels of its service.
-pub(super) fn changes_routes(step: &Step) -> bool {
-    let old = step.stored.as_ref().map(|stored| labels::of(stored.spec()));
-    old.unwrap_or_default() != labels::of(&step.spec)
-}
-
-/// Turns a check through an outdated proxy into a failure if its route is new. Other addresses need not wait for the proxy.
-pub(super) fn distrust_outdated(check: AddressCheck, is_route_new: bool) -> AddressCheck {
-    if check.outdated_seconds.is_none() || !is_route_new {
-        return AddressCheck {
-            outdated_seconds: None,
-            ..check
-        };
+/// Turns a check through an outdated proxy into a failure. The missing labels can also be those of an earlier deploy.
+pub(super) fn fail_if_outdated(check: AddressCheck) -> AddressCheck {
+    if check.outdated_seconds.is_none() {
+        return check;
     }
     AddressCheck {
         state: State::Suspect.into(),
@@ -283,18 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_through_an_outdated_proxy_does_not_count_for_a_new_route() {
-        for (outdated_seconds, is_route_new, expected) in [
-            (Some(0), true, (Fail, 60)),
-            (Some(500), false, (Accept, 0)),
-            (Option::None, true, (Accept, 0)),
-        ] {
-            let check = AddressCheck {
-                outdated_seconds,
-                ..Default::default()
-            };
-            let check = distrust_outdated(check, is_route_new);
-            assert_eq!(outcome(check, Working, Change::Service, true), expected);
+    fn an_answer_through_an_outdated_proxy_does_not_count() {
+        for change in [Change::Service, Change::OtherServices, Change::Nothing] {
+            for (outdated_seconds, expected) in [(Some(0), (Fail, 60)), (Option::None, (Accept, 0))]
+            {
+                let check = fail_if_outdated(AddressCheck {
+                    outdated_seconds,
+                    ..Default::default()
+                });
+                assert_eq!(outcome(check, Working, change, true), expected);
+            }
         }
     }
 

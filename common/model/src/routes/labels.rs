@@ -17,7 +17,7 @@ pub(super) fn is_routing(label: &str) -> bool {
 }
 
 /// Returns the routing labels of a service, and then those of its containers.
-pub fn of(spec: &ServiceSpec) -> Vec<(&String, &String)> {
+fn of(spec: &ServiceSpec) -> Vec<(&String, &String)> {
     let of_containers = container(spec.task())
         .into_iter()
         .flat_map(|container| &container.labels);
