@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar, Self
 
@@ -120,6 +121,17 @@ class Server(Host):
         pid = self.run(f"cat /run/{daemon}.id; rm /run/{daemon}.id")
         self.run(f"kill -{signal} {pid}")
         wait(f"the end of {daemon}", lambda: not self.path(f"/proc/{pid}").exists())
+
+    @contextlib.contextmanager
+    def starved(self, share: float) -> Iterator[None]:
+        """Limits the whole server to this share of one processor."""
+        version_1, version_2 = (self.path(f"/sys/fs/cgroup/{name}") for name in ("cpu/cpu.cfs_quota_us", "cpu.max"))
+        quota, unlimited = (version_1, "-1") if version_1.exists() else (version_2, "max")
+        quota.write_text(str(int(share * 100_000)))
+        try:
+            yield
+        finally:
+            quota.write_text(unlimited)
 
     def use_buildah(self, registry: str = REGISTRY) -> None:
         """Makes buildah the builder of swarmctl, and lets it pull from the registry of the bed."""

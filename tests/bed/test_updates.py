@@ -1,10 +1,19 @@
 """Updates with the stock client end as they do on Docker, or say what they wait for."""
 
+from functools import partial
+
 from cluster import PROBE_IMAGE, Cluster
-from stacks import create_probe
-from waiting import wait
+from stacks import create_probe, wait_served
+from waiting import Load, wait
 
 KINDS = "oci"
+
+# While /run/stall exists, this `nft` does not finish loading the rules of a new network.
+STALLING_NFT = """#!/bin/sh
+rules=$(cat)
+case $rules in *"table bridge skep {"*) while [ -e /run/stall ]; do touch /run/stalled; sleep 0.2; done ;; esac
+printf '%s\\n' "$rules" | /usr/sbin/nft.real "$@"
+"""
 
 
 def wait_update(cluster: Cluster, service: str, state: str) -> None:
@@ -82,3 +91,21 @@ def test_a_stack_that_returns_to_a_rotated_secret_gets_a_warning(cluster: Cluste
     cluster.manager.run("echo a | docker secret create pw - && docker stack deploy -c /run/rotated.yaml shop")
     cluster.manager.run("echo b | swarmctl secret rotate pw -")
     assert "name: pw-v2" in cluster.docker("stack deploy -c /run/rotated.yaml shop 2>&1")
+
+
+def test_a_starved_node_withdraws_a_task_while_it_is_busy_with_another_network(cluster: Cluster) -> None:
+    busy = cluster.nodes[1]
+    create_probe(cluster, "site", "--replicas 2 -p 8070:7000 --constraint node.hostname==node1")
+    ask = partial(cluster.client.ask, busy.address, 8070)
+    wait_served(ask, cluster.tasks("site"))
+    busy.path("/usr/sbin/nft.new").write_text(STALLING_NFT)
+    busy.run("cd /usr/sbin; cp nft nft.real; chmod +x nft.new; mv nft.new nft; touch /run/stall")
+    cluster.docker("network create -d overlay slow")
+    create_probe(cluster, "newcomer", f"--network slow --constraint node.hostname=={busy.name}")
+    wait("the stall", busy.path("/run/stalled").exists)
+    with busy.starved(0.2), Load(ask) as load:
+        update(cluster, "--replicas 1 site")
+        cluster.tasks("site")
+        load.advance(30)
+    busy.run("rm /run/stall")
+    cluster.tasks("newcomer")

@@ -18,6 +18,7 @@
 //! # Boundaries
 //! This crate knows neither the store nor the executors, and does not connect to managers.
 
+mod balancer;
 pub mod bridge;
 pub mod containment;
 mod driver;
@@ -42,7 +43,7 @@ mod table;
 mod tunnel;
 
 pub use files::RUN_DIR;
-pub use kernel::socket_table::listeners;
+pub use kernel::socket_table::{listeners, listeners_of};
 pub use networks::{Networks, Settings, remove};
 pub use sandbox::{Attachment, Sandbox, Upstream};
 pub use table::Table;

@@ -9,7 +9,7 @@ use std::{
     fs, io,
     net::Ipv4Addr,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use tokio::{
 
 use self::paths::Paths;
 use crate::{
+    balancer::{self, SharedBalancer},
     bridge::{self, BridgeDriver},
     driver::{Driver, run_dir},
     files,
@@ -68,6 +69,8 @@ struct Shared {
     public_key: Result<[u8; 32], String>,
     /// `None` while the node is not a member of a cluster.
     driver: Mutex<Option<Driver>>,
+    /// The load balancers of the driver, by the IDs of their networks.
+    balancers: Mutex<BTreeMap<String, Weak<SharedBalancer>>>,
     /// The networks in the table, or `None` without a table. It is sent after each change of the kernel.
     known: watch::Sender<Option<Vec<OverlayNetwork>>>,
     report: watch::Sender<NetworkReport>,
@@ -85,6 +88,7 @@ impl Networks {
                 .map_err(|error| error.to_string()),
             settings,
             driver: Mutex::default(),
+            balancers: Mutex::default(),
             known: watch::Sender::default(),
             report: watch::Sender::default(),
         })))
@@ -174,6 +178,25 @@ impl Networks {
     /// When [`Self::run`] does not run. The next message must then be complete.
     pub async fn apply(&self, batch: Vec<TableChanges>) -> io::Result<()> {
         self.change(|driver| driver.apply(batch)).await
+    }
+
+    /// Withdraws the tasks that no longer serve according to these messages. It does not wait for other changes, and
+    /// [`Self::apply`] must receive the same messages later.
+    pub async fn withdraw(&self, batch: &[TableChanges]) {
+        let mut endpoints = BTreeMap::<&str, Vec<_>>::new();
+        for endpoint in batch.iter().flat_map(|changes| &changes.endpoints) {
+            let of_network = endpoints.entry(&endpoint.network_id).or_default();
+            of_network.push(endpoint.clone());
+        }
+        let withdrawals = Vec::from_iter(endpoints.into_iter().filter_map(|(id, endpoints)| {
+            let shared = self.0.balancers.lock().get(id)?.upgrade()?;
+            Some(spawn_blocking(move || {
+                balancer::withdraw(&shared, &endpoints)
+            }))
+        }));
+        for withdrawal in withdrawals {
+            let _ = withdrawal.await;
+        }
     }
 
     /// Returns the digest of the table. There is none for the table that an earlier daemon has left, because that daemon
@@ -342,6 +365,9 @@ impl Networks {
 
 impl Shared {
     fn publish(&self, driver: &Driver) {
+        let overlays = driver.overlays.iter();
+        let balancers = overlays.map(|(id, it)| (id.clone(), Arc::downgrade(&it.balancer)));
+        *self.balancers.lock() = balancers.collect();
         let networks = driver.table.networks.values().map(|it| it.spec.clone());
         self.known
             .send_replace((!driver.table.nodes.is_empty()).then(|| networks.collect()));

@@ -14,19 +14,19 @@ use ipnet::IpNet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    bridge::Protocol,
+    balancer::{Balancer, SharedBalancer},
     echo, files,
     kernel::{
         self,
         namespace::{self, inside},
-        netfilter::{Family, forget_flows, has_rules},
+        netfilter::{Family, has_rules},
         netlink::Netlink,
         nft,
         routing::Selector,
         sysctl,
     },
     peers::Responder,
-    plan::{Difference, Frontend, Item, Layout, Plan, ipv4, ipv6, mac},
+    plan::{Difference, Item, Layout, Plan, ipv6, mac},
     rules::{self, RETURN_MAC, RETURN_MARK, port},
     table::{Key, Network, Table},
 };
@@ -45,20 +45,13 @@ pub(crate) struct Overlay {
     pub(crate) namespace: Arc<File>,
     pub(crate) layout: Layout,
     pub(crate) mtu: u32,
-    /// `None` if the state of the kernel is unknown.
-    applied: Option<Applied>,
-    responder: Option<Responder>,
+    pub(crate) balancer: Arc<SharedBalancer>,
+    responder: Option<Arc<Responder>>,
     echo: Option<AbortOnDropHandle<Infallible>>,
     /// `None` if the state of the kernel is unknown.
     is_silent: Option<bool>,
     /// The addresses of the tasks whose open connections have yet to be reset.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
-}
-
-#[derive(Default)]
-struct Applied {
-    plan: Plan,
-    pickers: BTreeSet<usize>,
 }
 
 impl Overlay {
@@ -70,7 +63,7 @@ impl Overlay {
             path,
             layout,
             mtu: 0,
-            applied: None,
+            balancer: Arc::default(),
             responder: None,
             echo: None,
             is_silent: None,
@@ -131,7 +124,7 @@ impl Overlay {
     }
 
     pub(crate) fn is_applied(&self) -> bool {
-        self.applied.is_some()
+        self.balancer.lock().is_some()
     }
 
     pub(crate) fn has_ipv6(&self) -> bool {
@@ -141,7 +134,7 @@ impl Overlay {
     /// Changes the layout and the MTU. The next [`Self::apply`] completes that.
     pub(crate) fn reshape(&mut self, layout: Layout, mtu: u32) -> io::Result<()> {
         if layout != self.layout {
-            self.applied = None;
+            *self.balancer.lock() = None;
             if !layout.extends(&self.layout) {
                 (self.responder, self.echo) = (None, None);
                 self.remove_links(&[VXLAN, BRIDGE])?;
@@ -150,7 +143,7 @@ impl Overlay {
             self.layout = layout;
         }
         if mtu != self.mtu {
-            (self.applied, self.mtu) = (None, mtu);
+            (*self.balancer.lock(), self.mtu) = (None, mtu);
         }
         Ok(())
     }
@@ -167,7 +160,7 @@ impl Overlay {
                 && has_rules(Family::Inet, rules::TABLE, "received")?
                 && has_rules(Family::Bridge, rules::TABLE, "received")?)
         });
-        if !is_intact.unwrap_or(false) && self.applied.take().is_some() {
+        if !is_intact.unwrap_or(false) && self.balancer.lock().take().is_some() {
             tracing::warn!(
                 vni = self.layout.vni,
                 "devices or rules of a network are missing; restoring them"
@@ -185,12 +178,49 @@ impl Overlay {
         tunnel: Option<&File>,
         keys: Option<BTreeSet<Key>>,
     ) -> io::Result<()> {
-        let is_fresh = self.applied.is_none();
-        let mut applied = self.applied.take().unwrap_or_default();
-        let keys = keys
-            .filter(|_| !is_fresh)
-            .unwrap_or_else(|| applied.plan.all_keys(network));
-        let difference = applied.plan.update(table, network, node_id, keys);
+        let shared = Arc::clone(&self.balancer);
+        let mut present = shared.lock();
+        if let Some(mut balancer) = present.take() {
+            let keys = keys.unwrap_or_else(|| balancer.plan.all_keys(network));
+            let difference = balancer.plan.update(table, network, node_id, keys);
+            self.write(&mut balancer, network, &difference, false)?;
+            *present = Some(balancer);
+            return Ok(());
+        }
+        // Creating devices is slow, and a withdrawal in several networks must not wait for it.
+        drop(present);
+        self.create_devices(tunnel)?;
+        let responder = match &self.responder {
+            Some(responder) => Arc::clone(responder),
+            None => Arc::new(Responder::start(&self.namespace, self.layout.balancer)?),
+        };
+        self.responder = Some(Arc::clone(&responder));
+        let mut balancer = Balancer {
+            plan: Plan::default(),
+            pickers: BTreeSet::new(),
+            layout: self.layout.clone(),
+            has_ipv6: self.has_ipv6(),
+            namespace: Arc::clone(&self.namespace),
+            responder,
+        };
+        let keys = network.keys().collect();
+        let difference = balancer.plan.update(table, network, node_id, keys);
+        self.write(&mut balancer, network, &difference, true)?;
+        if self.layout.star && self.echo.is_none() {
+            self.echo = Some(echo::start(&self.namespace, self.layout.balancer)?);
+        }
+        *shared.lock() = Some(balancer);
+        Ok(())
+    }
+
+    /// Writes a difference to the kernel. If it `is_whole`, it replaces all rules and addresses.
+    fn write(
+        &mut self,
+        balancer: &mut Balancer,
+        network: &Network,
+        difference: &Difference,
+        is_whole: bool,
+    ) -> io::Result<()> {
         for item in difference.removed.iter().chain(&difference.added) {
             match item {
                 Item::Connectable(task) if difference.removed.contains(item) => {
@@ -200,30 +230,25 @@ impl Overlay {
                 _ => {}
             }
         }
-        let mut commands = rules::changes(&self.layout, &difference, &mut applied.pickers);
-        if is_fresh {
-            self.create_devices(tunnel)?;
+        let mut commands = rules::changes(&self.layout, difference, &mut balancer.pickers);
+        if is_whole {
             commands.insert_str(0, &rules::tables(&self.layout));
         }
-        if is_fresh || !difference.added.is_empty() || !difference.removed.is_empty() {
+        if is_whole || !difference.added.is_empty() || !difference.removed.is_empty() {
             inside(&self.namespace, || {
-                self.write_addresses(&difference, is_fresh)?;
+                self.write_addresses(difference, is_whole)?;
                 if !commands.is_empty() {
                     nft::apply(&commands)?;
                 }
-                self.reset_flows(network, &difference);
+                // These flows lead to a withdrawn task, or began before there was any.
+                balancer.reset_flows(difference, |task| {
+                    let task = network.endpoint_at(&task.to_string());
+                    !task.is_some_and(|it| it.serving)
+                });
                 Ok(())
             })?;
         }
-        let responder = match &mut self.responder {
-            Some(responder) => responder,
-            none => none.insert(Responder::start(&self.namespace, self.layout.balancer)?),
-        };
-        responder.update(&difference, is_fresh);
-        if self.layout.star && self.echo.is_none() {
-            self.echo = Some(echo::start(&self.namespace, self.layout.balancer)?);
-        }
-        self.applied = Some(applied);
+        balancer.responder.update(difference, is_whole);
         Ok(())
     }
 
@@ -348,35 +373,6 @@ impl Overlay {
             .iter()
             .try_for_each(|it| write(it, false))?;
         difference.added.iter().try_for_each(|it| write(it, true))
-    }
-
-    /// Resets the UDP flows of changed frontends that lead to a withdrawn task, or began before there was any.
-    fn reset_flows(&self, network: &Network, difference: &Difference) {
-        let slots = difference.removed.iter().chain(&difference.added);
-        let frontends: BTreeSet<_> = slots
-            .filter_map(|item| match item {
-                Item::Slot(Frontend::Port(Protocol::Tcp, _), ..) => None,
-                Item::Slot(frontend, slot, _) => {
-                    (*slot == 0 || difference.removed.contains(item)).then_some(*frontend)
-                }
-                _ => None,
-            })
-            .collect();
-        if frontends.is_empty() {
-            return;
-        }
-        let families = [Family::Ip, Family::Ip6];
-        forget_flows(&families[..=usize::from(self.has_ipv6())], |flow| {
-            let frontend = if self.layout.ingress {
-                Frontend::Port(Protocol::Udp, flow.destination.port())
-            } else {
-                Frontend::Address(ipv4(flow.destination.ip()))
-            };
-            frontends.contains(&frontend)
-                && !network
-                    .endpoint_at(&ipv4(flow.server).to_string())
-                    .is_some_and(|it| it.serving)
-        });
     }
 
     pub(crate) fn has_port(&self, address: Ipv4Addr) -> bool {

@@ -113,7 +113,14 @@ pub(crate) enum Item {
 
 /// The wanted state of a network, by the entry that causes it.
 #[derive(Default)]
-pub(crate) struct Plan(HashMap<Key, BTreeSet<Item>>);
+pub(crate) struct Plan {
+    items: HashMap<Key, BTreeSet<Item>>,
+    /// The addresses of the tasks that are withdrawn while the table still says that they serve, by their IDs.
+    withdrawn: BTreeMap<String, Ipv4Addr>,
+}
+
+/// The backends of each frontend of a service.
+type Backends = BTreeMap<Frontend, Vec<Backend>>;
 
 /// The step from one plan to the next.
 #[derive(Debug, Default)]
@@ -125,7 +132,7 @@ pub(crate) struct Difference {
 impl Plan {
     /// Returns all entries of the plan and of the network.
     pub(crate) fn all_keys(&self, network: &Network) -> BTreeSet<Key> {
-        network.keys().chain(self.0.keys().cloned()).collect()
+        network.keys().chain(self.items.keys().cloned()).collect()
     }
 
     /// Plans some entries again.
@@ -136,10 +143,11 @@ impl Plan {
         node_id: &str,
         keys: BTreeSet<Key>,
     ) -> Difference {
-        let (mut removed, mut added) = (BTreeSet::new(), BTreeSet::new());
-        for key in keys {
-            let old = self.0.remove(&key).unwrap_or_default();
-            let new = match &key {
+        self.withdrawn
+            .retain(|id, _| network.endpoints.get(id).is_some_and(gets_traffic));
+        let withdrawn = BTreeSet::from_iter(self.withdrawn.values().copied());
+        self.replace(keys, |key, old| {
+            let new = match key {
                 Key::Endpoint(id) => network
                     .endpoints
                     .get(id)
@@ -147,13 +155,69 @@ impl Plan {
                 Key::Service(id) => network
                     .services
                     .get(id)
-                    .map(|it| of_service(network, it, &old)),
+                    .map(|it| of_service(network, it, old)),
             };
-            let new = new.unwrap_or_default();
+            without(new.unwrap_or_default(), old, &withdrawn)
+        })
+    }
+
+    /// Withdraws the tasks that no longer serve according to these endpoints, which the table does not have yet.
+    ///
+    /// Two kinds of task are left to [`Self::update`]: one that clients find only by DNS, and the last backend of a
+    /// frontend, whose successor only the table knows.
+    pub(crate) fn withdraw(&mut self, endpoints: &[OverlayEndpoint]) -> Difference {
+        let mut leaving = BTreeMap::new();
+        for endpoint in endpoints {
+            if gets_traffic(endpoint) {
+                leaving.remove(&endpoint.id);
+                self.withdrawn.remove(&endpoint.id);
+            } else if let Some(address) = self.serving_address(&endpoint.id) {
+                leaving.insert(&endpoint.id, address);
+            }
+        }
+        if leaving.is_empty() {
+            return Difference::default();
+        }
+        let addresses = BTreeSet::from_iter(leaving.values().copied());
+        let (mut keys, mut gone) = (BTreeSet::new(), BTreeSet::new());
+        for (key, items) in &self.items {
+            let backends = backends_in(items);
+            let stays = |backend: &Backend| !addresses.contains(&backend.0);
+            let own = backends.values().flatten().filter(|it| !stays(it));
+            if own.clone().next().is_some() && backends.values().all(|it| it.iter().any(stays)) {
+                keys.insert(key.clone());
+                gone.extend(own.map(|backend| backend.0));
+            }
+        }
+        for (id, address) in leaving.into_iter().filter(|it| gone.contains(&it.1)) {
+            keys.insert(Key::Endpoint(id.clone()));
+            self.withdrawn.insert(id.clone(), address);
+        }
+        self.replace(keys, |_, old| without(old.clone(), old, &gone))
+    }
+
+    fn serving_address(&self, task_id: &str) -> Option<Ipv4Addr> {
+        let mut items = self.items.get(&Key::Endpoint(task_id.to_owned()))?.iter();
+        items.find_map(|item| match item {
+            Item::Serving(address) => Some(*address),
+            _ => None,
+        })
+    }
+
+    /// Replaces the items of some entries. `plan` receives the old ones.
+    fn replace(
+        &mut self,
+        keys: BTreeSet<Key>,
+        plan: impl Fn(&Key, &BTreeSet<Item>) -> BTreeSet<Item>,
+    ) -> Difference {
+        let (mut removed, mut added) = (BTreeSet::new(), BTreeSet::new());
+        for key in keys {
+            let old = self.items.remove(&key).unwrap_or_default();
+            let new = plan(&key, &old);
             removed.extend(old.difference(&new));
             added.extend(new.difference(&old));
             if !new.is_empty() {
-                self.0.insert(key, new);
+                self.items.insert(key, new);
             }
         }
         // An address can pass from one entry to another.
@@ -164,6 +228,42 @@ impl Plan {
     }
 }
 
+fn gets_traffic(endpoint: &OverlayEndpoint) -> bool {
+    !endpoint.removed && (endpoint.serving || endpoint.starting)
+}
+
+fn backends_in(items: &BTreeSet<Item>) -> Backends {
+    let mut backends = Backends::new();
+    for item in items {
+        if let Item::Slot(frontend, _, backend) = item {
+            backends.entry(*frontend).or_default().push(*backend);
+        }
+    }
+    backends
+}
+
+/// Returns the items of an entry without those that give traffic to these tasks. `old` are its items in the kernel.
+fn without(
+    mut items: BTreeSet<Item>,
+    old: &BTreeSet<Item>,
+    tasks: &BTreeSet<Ipv4Addr>,
+) -> BTreeSet<Item> {
+    if tasks.is_empty() {
+        return items;
+    }
+    let mut backends = backends_in(&items);
+    for backends in backends.values_mut() {
+        backends.retain(|backend| !tasks.contains(&backend.0));
+    }
+    items.retain(|item| match item {
+        Item::Serving(address) => !tasks.contains(address),
+        Item::Slots(..) | Item::Slot(..) => false,
+        _ => true,
+    });
+    items.extend(slots(backends, old));
+    items
+}
+
 fn of_endpoint(
     table: &Table,
     network: &Network,
@@ -172,9 +272,7 @@ fn of_endpoint(
 ) -> Option<BTreeSet<Item>> {
     let address = endpoint.address.parse().ok()?;
     let is_balancer = endpoint.id == endpoint.node_id;
-    let mut items = BTreeSet::from_iter(
-        (endpoint.serving || endpoint.starting).then_some(Item::Serving(address)),
-    );
+    let mut items = BTreeSet::from_iter(gets_traffic(endpoint).then_some(Item::Serving(address)));
     items.extend(network.is_centre(endpoint).then_some(Item::Proxy(address)));
     if endpoint.node_id == node_id {
         items.extend((!is_balancer).then_some(Item::Local(address)));
@@ -206,14 +304,14 @@ fn of_endpoint(
 
 fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>) -> BTreeSet<Item> {
     let mut items = Vec::new();
-    let mut backends = BTreeMap::<Frontend, Vec<Backend>>::new();
+    let mut backends = Backends::new();
     if network.spec.ingress {
         let frontend = |port: &Port| Frontend::Port(port.protocol, port.published);
         let all = ports(&service.ports).chain(ports(&service.limited_ports));
         backends.extend(all.map(|port| (frontend(&port), Vec::new())));
         // During an update, only some tasks have a new port. So the choice is made for each port.
         for tasks in network.choices(&service.id) {
-            let mut offers = BTreeMap::<Frontend, Vec<Backend>>::new();
+            let mut offers = Backends::new();
             for task in tasks {
                 let Ok(address) = task.address.parse() else {
                     continue;
@@ -233,6 +331,12 @@ fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>)
         let tasks = tasks.filter_map(|task| Some((task.address.parse().ok()?, 0)));
         backends.insert(Frontend::Address(address), tasks.collect());
     }
+    items.into_iter().chain(slots(backends, old)).collect()
+}
+
+/// Returns the items that spread connections over these backends. `old` are the items of their service in the kernel.
+fn slots(backends: Backends, old: &BTreeSet<Item>) -> Vec<Item> {
+    let mut items = Vec::new();
     for (frontend, wanted) in backends
         .into_iter()
         .filter(|(_, wanted)| !wanted.is_empty())
@@ -251,7 +355,7 @@ fn of_service(network: &Network, service: &OverlayService, old: &BTreeSet<Item>)
                 .map(|(slot, it)| Item::Slot(frontend, slot, it)),
         );
     }
-    items.into_iter().collect()
+    items
 }
 
 /// Numbers backends without gaps. Each keeps its old slot if that still exists, so one change moves at most one other.
@@ -323,7 +427,7 @@ mod tests {
 
         /// Returns the last byte of the address in each slot.
         fn backends(&self) -> Vec<u8> {
-            let items = self.1.0[&Key::Service("web".into())].iter();
+            let items = self.1.items[&Key::Service("web".into())].iter();
             let mut hosts = Vec::from_iter(items.filter_map(|item| match item {
                 Item::Slot(_, _, (address, _)) => Some(address.octets()[3]),
                 _ => None,
@@ -331,6 +435,44 @@ mod tests {
             hosts.sort_unstable();
             hosts
         }
+    }
+
+    #[test]
+    fn a_withdrawal_overtakes_earlier_changes_of_the_table() {
+        let mut node = Node::default();
+        node.apply(sample([task(1, true), task(2, true)]));
+        let second = node.backends()[1];
+        let address = task(1, true).address.parse().unwrap();
+        let withdrawal = node.1.withdraw(&[task(1, false)]);
+        assert!(withdrawal.removed.contains(&Item::Serving(address)));
+        assert_eq!(node.backends(), [second]);
+
+        node.apply(change(task(3, true)));
+        assert_eq!(node.backends(), [second, second + 1]);
+        let late = node.apply(change(task(1, false)));
+        assert!(late.removed.is_empty() && late.added.is_empty(), "{late:?}");
+        node.apply(change(task(1, true)));
+        assert_eq!(node.backends().len(), 3);
+    }
+
+    #[test]
+    fn a_task_that_serves_again_returns_although_the_table_never_showed_its_withdrawal() {
+        let mut node = Node::default();
+        node.apply(sample([task(1, true), task(2, true)]));
+        node.1.withdraw(&[task(1, false)]);
+        node.1.withdraw(&[task(1, true)]);
+        node.apply(change(task(1, true)));
+        assert_eq!(node.backends().len(), 2);
+    }
+
+    #[test]
+    fn the_last_backends_stay_until_the_table_names_their_successors() {
+        let mut node = Node::default();
+        node.apply(sample([task(1, true), task(2, true)]));
+        let withdrawal = node
+            .1
+            .withdraw(&[task(1, false), task(2, false), task(3, true)]);
+        assert!(withdrawal.removed.is_empty(), "{withdrawal:?}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use rand::seq::IndexedRandom as _;
 use skep_model::table_digest;
 use skep_network::Networks;
@@ -12,7 +12,7 @@ use skep_proto::{
 };
 use skep_security::{ServerName, Tls};
 use tokio::{
-    sync::watch,
+    sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 use tonic::{Request, Status, transport::Channel};
@@ -72,10 +72,26 @@ async fn receive(networks: &Networks, channel: Channel) -> Result<(), Status> {
     }
     let stream = client.watch_table(request).await?;
     let mut batches = stream.into_inner().ready_chunks(BATCH);
-    while let Some(batch) = batches.next().await {
-        networks
-            .apply(batch.into_iter().collect::<Result<_, _>>()?)
-            .await?;
-    }
-    Ok(())
+    let (queue, mut queued) = mpsc::channel(BATCH);
+    // A withdrawal overtakes the messages that wait for the kernel.
+    let read = async move {
+        while let Some(batch) = batches.next().await {
+            let batch: Vec<_> = batch.into_iter().collect::<Result<_, _>>()?;
+            networks.withdraw(&batch).await;
+            for changes in batch {
+                let _ = queue.send(changes).await;
+            }
+        }
+        Ok(())
+    };
+    let apply = async {
+        let mut batch = Vec::new();
+        while queued.recv_many(&mut batch, BATCH).await > 0 {
+            networks.apply(std::mem::take(&mut batch)).await?;
+        }
+        Ok::<(), Status>(())
+    };
+    // The end of the stream must not drop the messages in the queue.
+    let (read, ()) = tokio::try_join!(read.map(Ok), apply)?;
+    read
 }

@@ -1,6 +1,7 @@
 //! The kernel's tables of TCP and UDP sockets. They are read line by line, because a server can have very many connections.
 
 use std::{
+    fmt::Display,
     fs::File,
     io::{self, BufRead as _, BufReader, ErrorKind},
     net::{IpAddr, SocketAddr},
@@ -8,6 +9,8 @@ use std::{
 
 use crate::bridge::Protocol;
 
+/// The calling thread in `/proc`.
+const OWN: &str = "thread-self";
 /// The state of an open connection.
 const ESTABLISHED: &str = "01";
 
@@ -48,9 +51,12 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip.to_canonical(), port))
 }
 
-/// Opens the tables of a protocol for IPv4 and IPv6. A kernel without IPv6 has no second table.
-fn open(protocol: Protocol) -> io::Result<impl Iterator<Item = impl Iterator<Item = Entry>>> {
-    let path = format!("/proc/thread-self/net/{protocol}");
+/// Opens the tables of a protocol for IPv4 and IPv6. A kernel without IPv6 has no second table. `process` is a name in `/proc`.
+fn open<P: Display>(
+    process: P,
+    protocol: Protocol,
+) -> io::Result<impl Iterator<Item = impl Iterator<Item = Entry>>> {
+    let path = format!("/proc/{process}/net/{protocol}");
     let mut files = vec![File::open(&path)?];
     match File::open(format!("{path}6")) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -67,15 +73,26 @@ fn open(protocol: Protocol) -> io::Result<impl Iterator<Item = impl Iterator<Ite
 /// # Errors
 /// Fails if `/proc` cannot be read.
 pub fn listeners(protocol: Protocol) -> io::Result<impl Iterator<Item = SocketAddr>> {
+    listeners_of(OWN, protocol)
+}
+
+/// Like [`listeners`], in the network namespace of the process with this ID.
+///
+/// # Errors
+/// Fails if the process has ended.
+pub fn listeners_of<P: Display>(
+    process: P,
+    protocol: Protocol,
+) -> io::Result<impl Iterator<Item = SocketAddr>> {
     // The kernel lists the listening TCP sockets first.
     let is_needed = move |entry: &Entry| entry.is_listener() || protocol != Protocol::Tcp;
-    let entries = open(protocol)?.flat_map(move |table| table.take_while(is_needed));
+    let entries = open(process, protocol)?.flat_map(move |table| table.take_while(is_needed));
     Ok(entries.filter(Entry::is_listener).map(|entry| entry.local))
 }
 
 /// Returns the addresses at the other ends of the open TCP connections.
 pub(super) fn peers() -> io::Result<impl Iterator<Item = IpAddr>> {
-    let entries = open(Protocol::Tcp)?.flatten();
+    let entries = open(OWN, Protocol::Tcp)?.flatten();
     Ok(entries.filter_map(|entry| entry.is_established.then_some(entry.peer.ip())))
 }
 
