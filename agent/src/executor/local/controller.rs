@@ -25,10 +25,13 @@ use super::{
     handle::ProcessHandle,
     health::{Health, HealthMonitor},
     logs::{self, Collector, Pipes},
+    probe,
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, Withdrawal},
+    executor::{
+        Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, Withdrawal, early_probe,
+    },
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -58,6 +61,7 @@ pub(crate) struct LocalController<B: Backend> {
     collector: Option<Collector>,
     /// `None` if the task has no health check.
     health: Option<HealthMonitor>,
+    has_early_probes: bool,
     /// The reason for stopping an unhealthy process.
     unhealthy: Option<String>,
     /// Whether all child processes have ended.
@@ -94,6 +98,7 @@ impl<B: Backend> LocalController<B> {
             patience: Patience::default(),
             rest: Rest::default(),
             spared: None,
+            has_early_probes: early_probe::applies_to(&context.task),
             shelf: logs::Shelf::of(&context),
             dir: context.dir,
             spec,
@@ -190,8 +195,14 @@ impl<B: Backend> LocalController<B> {
 
     /// Waits until the process is healthy. Returns `false` if it has ended before that.
     async fn until_healthy(&mut self) -> Result<bool, Failure> {
+        let mut passed_early = Box::pin(self.early_probes());
         loop {
-            match self.next_check().await? {
+            let health = tokio::select! {
+                biased;
+                health = self.next_check() => health?,
+                () = &mut passed_early => self.health.as_mut().map(HealthMonitor::pass),
+            };
+            match health {
                 None => return Ok(false),
                 Some(Health::Healthy) => return Ok(true),
                 Some(Health::Unknown) => {}
@@ -203,6 +214,28 @@ impl<B: Backend> LocalController<B> {
                     });
                 }
             }
+        }
+    }
+
+    /// Returns a future that completes when an early probe has passed. Without such probes, it never does.
+    fn early_probes(&self) -> impl Future<Output = ()> + use<B> {
+        let check = self.settings.health_check.clone();
+        let wanted = self.pid.zip(check).zip(self.spec.clone().ok());
+        let (wanted, backend) = (
+            wanted.filter(|_| self.has_early_probes),
+            self.backend.clone(),
+        );
+        async move {
+            let Some(((pid, check), spec)) = wanted else {
+                return std::future::pending().await;
+            };
+            let probe = move || {
+                let (backend, spec, command) =
+                    (backend.clone(), spec.clone(), check.command.clone());
+                let result = probe::run(check.timeout, move || backend.probe(&spec, command));
+                async { result.await.is_ok() }
+            };
+            early_probe::until_passed(pid, probe).await;
         }
     }
 

@@ -71,13 +71,16 @@ impl HealthMonitor {
         self.judge(self.last, result)
     }
 
+    /// Records that a check has passed.
+    pub(crate) fn pass(&mut self) -> Health {
+        self.healthy_once = true;
+        self.failures = 0;
+        Health::Healthy
+    }
+
     fn judge(&mut self, now: Instant, result: Result<(), String>) -> Health {
         match result {
-            Ok(()) => {
-                self.healthy_once = true;
-                self.failures = 0;
-                Health::Healthy
-            }
+            Ok(()) => self.pass(),
             Err(_) if self.is_starting(now) => Health::Unknown,
             Err(why) => {
                 self.failures += 1;
