@@ -10,7 +10,10 @@ use std::{
 
 use skep_host::space::Room;
 use skep_images::Store;
-use skep_model::{labels::Labels, reserve::Shortage};
+use skep_model::{
+    labels::Labels,
+    reserve::{NO_HEADROOM, Shortage},
+};
 use skep_proto::v1::{Task, TaskState};
 use tokio::{
     sync::watch,
@@ -26,6 +29,7 @@ use super::{
 };
 use crate::{
     description::replace_labels,
+    executor::local::procfs,
     worker::{self, MatchingTask},
 };
 
@@ -52,6 +56,8 @@ pub(crate) struct Enforcer {
     containers: BTreeMap<String, Container>,
     /// The service behind each shortage, and the last time at which it was seen.
     culprits: BTreeMap<Shortage, (String, Instant)>,
+    /// The last time at which the node had no headroom.
+    crowded_at: Option<Instant>,
     last_walk: Option<Instant>,
 }
 
@@ -146,11 +152,12 @@ impl Enforcer {
             images,
             containers: BTreeMap::new(),
             culprits: BTreeMap::new(),
+            crowded_at: None,
             last_walk: None,
         }
     }
 
-    /// Runs for ever, and keeps the shortages in `labels`.
+    /// Runs for ever, and keeps the shortages and the headroom in `labels`.
     pub(crate) async fn run(mut self, labels: watch::Sender<Labels>) {
         loop {
             self.follow_tasks().await;
@@ -172,6 +179,9 @@ impl Enforcer {
             {
                 tracing::warn!(?shortages, "a service uses up a resource of this node");
             }
+            let crowded = self.crowded_at.filter(|seen| seen.elapsed() < AFTERMATH);
+            let crowded = crowded.map(|_| (NO_HEADROOM.to_owned(), "true".to_owned()));
+            replace_labels(&labels, &[NO_HEADROOM], &Labels::from_iter(crowded));
             sleep(if is_short { SHORT_INTERVAL } else { INTERVAL }).await;
         }
     }
@@ -217,6 +227,10 @@ impl Enforcer {
         for (shortage, service) in policy::culprits(&samples, capacity) {
             self.culprits
                 .insert(shortage, (service.to_owned(), Instant::now()));
+        }
+        let available = procfs::memory().ok().and_then(|it| it.mem_available);
+        if !policy::has_headroom(&samples, capacity, available.unwrap_or(u64::MAX)) {
+            self.crowded_at = Some(Instant::now());
         }
         let is_tight = policy::is_tight(&samples, capacity);
         let fits = policy::total_memory(&samples) < capacity.memory;

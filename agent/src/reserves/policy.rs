@@ -108,6 +108,13 @@ pub(super) fn is_tight(samples: &[Sample<'_>], capacity: Amount) -> bool {
     total_memory(samples) > capacity.memory / 100 * TIGHT
 }
 
+/// Whether the stateless containers could all run twice. `available` is the memory that the kernel can still give out.
+pub(super) fn has_headroom(samples: &[Sample<'_>], capacity: Amount, available: u64) -> bool {
+    let stateless = samples.iter().filter(|sample| !sample.demand.has_data);
+    let needed: u64 = stateless.map(|sample| sample.used.memory).sum();
+    needed <= available.min(capacity.memory.saturating_sub(total_memory(samples)))
+}
+
 pub(super) fn total_memory(samples: &[Sample<'_>]) -> u64 {
     samples.iter().map(|sample| sample.used.memory).sum()
 }
@@ -215,6 +222,17 @@ mod tests {
         assert_eq!(
             sample("all", u64::MAX, true, 0).demand.score(0, CAPACITY),
             Some(MIN_SCORE)
+        );
+    }
+
+    #[test]
+    fn headroom_is_memory_for_a_second_copy_of_each_stateless_task() {
+        let samples = |app| [sample("db", 0, true, 600), sample("app", 0, false, app)];
+        assert!(has_headroom(&samples(200), CAPACITY, 200));
+        assert!(!has_headroom(&samples(201), CAPACITY, 1000));
+        assert!(
+            !has_headroom(&samples(200), CAPACITY, 199),
+            "programs outside of containers use memory too"
         );
     }
 

@@ -175,6 +175,7 @@ pub fn complete(
     updates::complete(state, stack, &mut extras);
     subnets::complete(state, stack, &mut extras);
     names::complete(state, stack, &mut extras);
+    updates::add_canaries(state, stack, wishes);
     extras
         .errors
         .extend(wanted::ruled(stack).filter_map(storage::refusal_of_standby));

@@ -117,6 +117,10 @@ pub const RESERVES: Feature = Feature("reserves");
 /// As a leader, the node stops the members of a [quorum](crate::quorum) one at a time.
 pub const QUORUMS: Feature = Feature("quorums");
 
+/// The node reports whether it has [headroom](crate::reserve::has_headroom). As a leader, it runs
+/// [canary updates](crate::labels::CANARY).
+pub const CANARIES: Feature = Feature("canaries");
+
 /// The features of this version.
 pub const ALL: &[Feature] = &[
     MODES,
@@ -151,6 +155,7 @@ pub const ALL: &[Feature] = &[
     CHECKS,
     RESERVES,
     QUORUMS,
+    CANARIES,
 ];
 
 /// Returns the value of [`FEATURES`] for this version.

@@ -36,6 +36,7 @@ use crate::{
     constraint::Subject,
     disk_fault, executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
+    reserve,
     service::container,
 };
 
@@ -206,6 +207,8 @@ settings! {
         "The service restores its data from a repository of its own, which it may reach in [a drill](drills.md#databases-with-their-own-repository).";
     UNLESS_WRITTEN: bool = "skep.update.unless-written", Service,
         "After a write to an uploaded directory, a failed update pauses and is not undone. A deploy sets it.";
+    CANARY: bool = "skep.update.canary", Service,
+        "With `start-first`, a parallelism of 1 and no delay, an update [starts a batch of tasks](stacks.md#canary-updates), and one of them gets traffic first. A deploy sets it.";
     IMAGE_FACTS: String = "skep.image", Service,
         "The digest, the volumes and the health check that a deploy has found in the image.";
     COPY_IMAGE: bool = "skep.image.copy", Service | Cluster,
@@ -272,7 +275,7 @@ pub const HOOKS: [&str; 2] = [POST_START.name, PRE_STOP.name];
 pub const DUMP_COMMANDS: [&str; 2] = [DUMP.name, DUMP_RESTORE.name];
 
 /// The engine labels that nodes report, with their values.
-pub const REPORTED: [(&str, &str); 22] = [
+pub const REPORTED: [(&str, &str); 23] = [
     (features::VERSION, "the version of `swarmd`"),
     (features::FEATURES, "its features, separated by commas"),
     (
@@ -304,6 +307,10 @@ pub const REPORTED: [(&str, &str); 22] = [
     (
         "skep.shortage.",
         "with `memory`, `processes` or `disk`: the service that uses it up",
+    ),
+    (
+        reserve::NO_HEADROOM,
+        "`true` while its memory does not suffice to run its stateless tasks twice",
     ),
     (
         executor::FEW_DESCRIPTORS,

@@ -37,6 +37,14 @@ pub fn withheld_memory(node: &Node, cluster: Option<&Cluster>) -> i64 {
     memory(total.max(0).unsigned_abs()).cast_signed()
 }
 
+/// The engine label of a node without [headroom](has_headroom).
+pub const NO_HEADROOM: &str = "skep.no-headroom";
+
+/// Whether the memory of a node suffices to run all its stateless tasks twice, and has done so in the last minutes.
+pub fn has_headroom(node: &Node) -> bool {
+    label(node, NO_HEADROOM).is_none()
+}
+
 /// Something that a container can use up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shortage {

@@ -7,6 +7,7 @@ use skep_proto::v1::{TaskState, task_spec::Runtime};
 use skep_store::Task;
 
 use crate::{
+    canary::is_parked,
     facts::{state, status_at},
     time::Time,
 };
@@ -24,7 +25,7 @@ impl Agents {
     /// Returns the next state of a task that is on a working node and has not ended. `None` if the task
     /// stays in its state.
     pub fn next(&self, task: &Task, now: Time) -> Option<TaskState> {
-        let next = match (state(task), task.desired_state()) {
+        let next = match (state_on_node(task), task.desired_state()) {
             (_, desired) if desired > TaskState::Complete => TaskState::Shutdown,
             (TaskState::Ready, TaskState::Ready) => return None,
             (TaskState::Running, _) if self.crashes_at(task).is_some_and(|at| at <= now) => {
@@ -47,6 +48,14 @@ impl Agents {
     pub fn crashes_at(&self, task: &Task) -> Option<Time> {
         let delay = self.crashes.get(image(task))?;
         Some(status_at(task) + *delay)
+    }
+}
+
+/// Returns the state that a task has on its node.
+pub(crate) fn state_on_node(task: &Task) -> TaskState {
+    match is_parked(task) {
+        true => TaskState::Running,
+        false => state(task),
     }
 }
 

@@ -28,6 +28,8 @@ enum Op {
     Pass(u64),
     /// Change the leader. The clock of the new one is this many milliseconds behind.
     NewLeader(u64),
+    /// Turns canary updates on, with this action after a failure.
+    Canaries(i32),
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -58,6 +60,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (0..6_u64).prop_map(Op::Scale),
         3 => (0..3_u8).prop_map(Op::Image),
         1 => config.prop_map(Op::Config),
+        1 => (0..3_i32).prop_map(Op::Canaries),
         1 => node.clone().prop_map(Op::Down),
         1 => node.clone().prop_map(Op::Up),
         1 => node.clone().prop_map(Op::Drain),
@@ -80,6 +83,16 @@ fn execute(world: &mut World, op: &Op) {
         Op::Image(n) => world.set_image(&format!("v{n}")),
         Op::Config(config) => {
             world.update_service(|service| service.spec_mut().update = Some(*config));
+        }
+        Op::Canaries(failure_action) => {
+            let config = UpdateConfig {
+                parallelism: 1,
+                order: UpdateOrder::StartFirst.into(),
+                failure_action: *failure_action,
+                ..UpdateConfig::default()
+            };
+            execute(world, &Op::Config(config));
+            world.use_canaries();
         }
         Op::Down(n) if exists(world, &format!("n{n}")) => {
             world.node_state(&format!("n{n}"), node_status::State::Down);
@@ -162,6 +175,9 @@ fn converge(replicas: u64, hurried: bool, history: i64, ops: &[Op]) -> Result<()
     prop_assert_eq!(slots.len(), running.len(), "one task per slot");
     let held = |task: &std::sync::Arc<skep_store::Task>| task.desired_state() == TaskState::Ready;
     prop_assert!(!world.tasks().iter().any(held), "no task stays in READY");
+    let is_parked = |task: &std::sync::Arc<skep_store::Task>| crate::canary::is_parked(task);
+    let parked = world.tasks().into_iter().filter(is_parked);
+    prop_assert_eq!(parked.filter(|task| crate::facts::is_live(task)).count(), 0);
     match world.update_state() {
         UpdateState::Paused | UpdateState::RollbackPaused => {}
         UpdateState::Updating | UpdateState::RollbackStarted => {

@@ -62,7 +62,7 @@ mod world;
 
 pub use allocator::{Allocator, Routes};
 pub use reconciler::Reconciler;
-pub use services::{explain, quorum, warnings};
+pub use services::{canary, explain, quorum, warnings};
 
 /// Creates the reconcilers that create, place and remove tasks. Each needs its own driver.
 pub fn all() -> Vec<Box<dyn Reconciler>> {

@@ -1,5 +1,6 @@
 //! Scenarios: ordinary cases, and situations in which other orchestrators had bugs.
 
+mod canaries;
 mod compose;
 mod conflicts;
 mod drills;

@@ -5,6 +5,7 @@
 //! [`jobs`]. Restarts and updates are the same for all modes.
 
 mod backlog;
+pub mod canary;
 mod context;
 mod demand;
 mod evacuation;
@@ -310,6 +311,7 @@ impl Services {
                 Some(slot) if is_needed && slot.live().count() < 2 => {
                     let mut allowance = Allowance {
                         is_on_trial: false,
+                        phase: canary::Phase::Open,
                         stops: 0,
                         gate: None,
                     };
@@ -493,5 +495,6 @@ fn plan_slot(
             || restart::plan(context, slot, plan)
             || exchange::finish(context, slot, allowance, plan)
             || restart::release(context, slot, plan)
+            || canary::release(context, slot, &mut allowance.phase, plan)
     })
 }

@@ -15,14 +15,15 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skep_proto::v1::{TaskState, node_status};
+use skep_proto::v1::{Service, TaskState, node_status};
 use skep_store::{
     Change, Entry, Error, Event, Proposal, Propose, Route, Snapshot, Store, Subscription, Task, Tx,
 };
 
-use super::facts::{is_on_node, node_of, state};
+use super::facts::{is_on_node, node_of};
 use crate::{
-    agents::{Agents, regression},
+    agents::{Agents, regression, state_on_node},
+    canary,
     driver::Driver,
     reconciler::{Reconciler, Write, apply_all, batches},
     time::Time,
@@ -238,9 +239,13 @@ impl Simulation {
         self.update(|tx| {
             let task = tx.get::<Task>(id).ok_or(Error::NotFound)?;
             let mut task = Task::clone(task);
-            let status = task.status_mut();
+            let mut status = task.status().clone();
             status.set_state(state);
             status.applied_at = Some(now.into());
+            canary::park(&task, &mut status, || {
+                tx.get::<Service>(&task.service_id).map(Arc::as_ref)
+            });
+            task.status = Some(status);
             tx.update(task).map(drop)
         })
     }
@@ -250,7 +255,7 @@ impl Simulation {
         let snapshot = self.snapshot();
         let active = self.active.iter().filter_map(|id| snapshot.get::<Task>(id));
         let crashes = active
-            .filter(|task| state(task) == TaskState::Running)
+            .filter(|task| state_on_node(task) == TaskState::Running)
             .filter_map(|task| self.agents.crashes_at(task));
         self.loops
             .iter()

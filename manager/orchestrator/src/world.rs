@@ -4,6 +4,10 @@ mod objects;
 
 use std::{sync::Arc, time::Duration};
 
+use skep_model::{
+    features::{CANARIES, FEATURES},
+    labels::CANARY,
+};
 use skep_proto::v1::{
     Cluster, Node, ReplicatedService, Service, TaskState, node_spec::Availability, node_status,
     service_spec::Mode, update_status::UpdateState,
@@ -96,6 +100,22 @@ impl World {
     pub fn set_image(&mut self, image: &str) {
         self.update_service(|service| {
             service.spec_mut().task_mut().runtime = Some(container(image));
+        });
+    }
+
+    /// Gives the service the label for canary updates, and the nodes their feature.
+    pub fn use_canaries(&mut self) {
+        let snapshot = self.snapshot();
+        for node in snapshot.all::<Node>() {
+            self.change::<Node>(&node.id, |node| {
+                let description = node.description.get_or_insert_default();
+                let labels = &mut description.engine.get_or_insert_default().labels;
+                labels.insert(FEATURES.to_owned(), CANARIES.0.to_owned());
+            });
+        }
+        self.update_service(|service| {
+            let labels = &mut service.spec_mut().annotations_mut().labels;
+            labels.insert(CANARY.name.to_owned(), "true".to_owned());
         });
     }
 

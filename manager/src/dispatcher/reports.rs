@@ -5,11 +5,16 @@
 
 mod memory;
 
-use std::collections::{HashMap, hash_map};
+use std::{
+    collections::{HashMap, hash_map},
+    sync::Arc,
+};
 
 use prost::Message as _;
-use skep_orchestrator::time::Time;
-use skep_proto::v1::{TaskState, TaskStatus, update_task_status_request::TaskStatusUpdate};
+use skep_orchestrator::{canary, time::Time};
+use skep_proto::v1::{
+    Service, TaskState, TaskStatus, update_task_status_request::TaskStatusUpdate,
+};
 use skep_store::{Error, Snapshot, Store, Task, Tx};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
@@ -210,12 +215,15 @@ fn apply(
         return Ok(());
     };
     let stored = task.status();
-    let mut status = status.clone();
+    let (mut status, reported) = (status.clone(), status.state());
+    canary::park(task, &mut status, || {
+        tx.get::<Service>(&task.service_id).map(Arc::as_ref)
+    });
     if !is_news(stored, &mut status) {
         return Ok(());
     }
     if stored.state() < TaskState::Running
-        && status.state() == TaskState::Running
+        && reported == TaskState::Running
         && let Some(created) = task.meta().created_at
     {
         let delay = Time::from(tx.now()).saturating_since(created.into());

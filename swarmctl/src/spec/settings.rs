@@ -18,7 +18,10 @@ pub use schedule::ScheduleFlags;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use skep_model::service::{is_global, is_job, scale};
+use skep_model::{
+    labels::CANARY,
+    service::{is_global, is_job, scale},
+};
 use skep_proto::v1::{
     ResourceRequirements, Resources, RestartPolicy, ServiceSpec, endpoint_spec::ResolutionMode,
     restart_policy::RestartCondition as WireCondition, service_spec::Mode,
@@ -149,6 +152,9 @@ impl Settings {
             self.log.change(&mut spec.task_mut().log_driver);
         }
         self.update.apply(spec);
+        if self.update.update_parallelism.is_some() {
+            spec.annotations_mut().labels.remove(CANARY.name);
+        }
         self.rollback.apply(spec);
         Ok(())
     }

@@ -40,6 +40,8 @@ pub struct Chosen {
     pub order: bool,
     /// `update_config.failure_action`.
     pub failure_action: bool,
+    /// `update_config.parallelism` or `update_config.delay`.
+    pub pace: bool,
     /// `rollback_config.order`.
     pub rollback_order: bool,
 }
@@ -51,6 +53,7 @@ impl Chosen {
         Self {
             order: has("update_config", "order"),
             failure_action: has("update_config", "failure_action"),
+            pace: has("update_config", "parallelism") || has("update_config", "delay"),
             rollback_order: has("rollback_config", "order"),
         }
     }

@@ -6,26 +6,25 @@ use skep_compose::{Chosen, Stack};
 use skep_model::{
     compose,
     host_access::HostAccess,
-    labels::UNLESS_WRITTEN,
+    labels::{CANARY, UNLESS_WRITTEN},
     service::{container, is_job},
     upload::{Mode, Upload},
     volume::{self, anonymous},
 };
 use skep_proto::v1::{
-    ServiceSpec, UpdateConfig,
+    Service, ServiceSpec, UpdateConfig,
     port_config::PublishMode,
     update_config::{FailureAction, UpdateOrder},
 };
 
 use super::{
     images::Facts,
-    wanted::{Extras, ruled, ruled_mut},
+    wanted::{Extras, Wishes, ruled, ruled_mut},
 };
-use crate::State;
+use crate::{State, compare};
 
 pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
-    let owners =
-        BTreeSet::from_iter(ruled(stack).filter_map(|spec| compose::network_owner(spec.task())));
+    let owners = network_owners(stack);
     for spec in ruled_mut(&mut stack.spec.services).filter(|spec| !is_job(spec)) {
         let name = spec.annotations().name.clone();
         let chosen = stack.chosen.get(&name).copied().unwrap_or_default();
@@ -45,6 +44,39 @@ pub(super) fn complete(state: &State, stack: &mut Stack, extras: &mut Extras) {
             extras.doubled.insert(name);
         }
     }
+}
+
+/// Gives canary updates to the stateless services that start first, unless their file sets the pace. The specs must be
+/// complete otherwise, because this label alone is no reason to change a service.
+pub(super) fn add_canaries(state: &State, stack: &mut Stack, wishes: &Wishes) {
+    let owners = network_owners(stack);
+    for spec in ruled_mut(&mut stack.spec.services).filter(|spec| !is_job(spec)) {
+        let name = &spec.annotations().name;
+        let is_unchanged = |stored: &Service| {
+            let stored = compare::by_name(state, stored.spec());
+            !wishes.renews(name) && compare::update(spec, &stored).1.is_empty()
+        };
+        let mut mounts = container(spec.task()).into_iter().flat_map(|it| &it.mounts);
+        if spec
+            .update
+            .is_some_and(|update| update.order() == UpdateOrder::StartFirst)
+            && !stack.chosen.get(name).is_some_and(|chosen| chosen.pace)
+            && !mounts.any(volume::holds_data)
+            && !owners.contains(name)
+            && !is_exclusive(spec)
+            && !state.service(name).is_some_and(is_unchanged)
+        {
+            let labels = &mut spec.annotations_mut().labels;
+            labels
+                .entry(CANARY.name.to_owned())
+                .or_insert_with(|| "true".to_owned());
+        }
+    }
+}
+
+/// Returns the services whose network namespace another service shares.
+fn network_owners(stack: &Stack) -> BTreeSet<String> {
+    BTreeSet::from_iter(ruled(stack).filter_map(|spec| compose::network_owner(spec.task())))
 }
 
 /// Whether a service is about to get the anonymous volumes of its present tasks.

@@ -294,6 +294,45 @@ fn only_a_service_without_data_runs_twice_and_returns_by_itself() {
     }
 }
 
+fn has_canary(plan: &Plan) -> bool {
+    let labels = &plan.steps[0].spec.annotations().labels;
+    skep_model::labels::CANARY.get(labels) == Some(true)
+}
+
+#[test]
+fn stateless_services_that_start_first_get_canary_updates_unless_their_file_sets_the_pace() {
+    for (update, more, expected) in [
+        ("", "", true),
+        ("order: start-first, monitor: 20s", "", true),
+        ("parallelism: 1", "", false),
+        ("delay: 0s", "", false),
+        ("order: stop-first", "", false),
+        ("order: start-first", "volumes: ['/data']", false),
+        ("order: start-first", "network_mode: host", false),
+    ] {
+        let settings = format!("image: web, deploy: {{update_config: {{{update}}}}}, {more}");
+        let plan = first(&format!("services: {{one: {{{settings}}}}}"));
+        assert_eq!(has_canary(&plan), expected, "{settings}");
+    }
+}
+
+#[test]
+fn a_service_of_an_earlier_release_gets_canary_updates_with_its_next_change() {
+    let file = |value: &str| format!("services: {{one: {{image: web, environment: [A={value}]}}}}");
+    let mut cluster = Cluster::new().with_nodes();
+    let mut plan = first(&file("1"));
+    let labels = &mut plan.steps[0].spec.annotations_mut().labels;
+    labels.remove(skep_model::labels::CANARY.name);
+    cluster.apply(&plan, Outcome::Done);
+    let plan = |cluster: &Cluster, value| cluster.ruled(&file(value), &World::default()).unwrap();
+    let unchanged = plan(&cluster, "1");
+    assert!(unchanged.changes_nothing() && !has_canary(&unchanged));
+    let changed = plan(&cluster, "2");
+    assert!(has_canary(&changed));
+    cluster.apply(&changed, Outcome::Done);
+    assert!(plan(&cluster, "2").is_done(&cluster.0));
+}
+
 #[test]
 fn services_that_share_data_get_one_node() {
     let file = |placement: &str| {

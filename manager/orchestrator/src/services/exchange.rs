@@ -6,6 +6,7 @@ use skep_proto::v1::TaskState;
 use skep_store::Task;
 
 use super::{
+    canary::Phase,
     context::Context,
     joining::serving_until_allocated,
     quorum::{Cause, Gate},
@@ -23,6 +24,8 @@ use crate::{
 pub(super) struct Allowance<'a> {
     /// Whether old tasks stay until the new ones have passed the monitor period.
     pub is_on_trial: bool,
+    /// What happens to a parked task.
+    pub phase: Phase,
     /// The number of slots that may still lose their running task before the next one runs.
     pub stops: usize,
     /// In a quorum, this decides instead of `stops`.

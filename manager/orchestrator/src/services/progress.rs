@@ -119,6 +119,7 @@ fn given_up(context: &Context<'_>, tasks: &[&Task], slot: &Slot<'_>) -> Option<T
 /// task does not exist, task `n` is still being monitored.
 pub(super) fn failures<'a>(
     context: &Context<'_>,
+    parallelism: usize,
     progress: impl Iterator<Item = Progress<'a>>,
 ) -> Vec<&'a Task> {
     let mut firsts: Vec<_> = progress
@@ -128,7 +129,6 @@ pub(super) fn failures<'a>(
         })
         .collect();
     firsts.sort_by_key(|task| (created_at(task), task.slot, &task.node_id));
-    let parallelism = context.parallelism();
     let watched = context.update_delay().max(context.update_monitor());
     let mut failed: Vec<_> = firsts
         .iter()

@@ -9,6 +9,9 @@
 //!   have two tasks.
 //! - A failure that the update tolerates delays it by one monitor period at most.
 //!
+//! In a [canary update](super::canary), the size of a batch takes the place of `parallelism`, and the trial ends when the
+//! canary has passed.
+//!
 //! SwarmKit has none of these rules. It is slow enough to notice most failures before it has replaced
 //! everything.
 
@@ -21,6 +24,7 @@ use skep_proto::v1::{
 use tracing::warn;
 
 use super::{
+    canary::{self, Phase},
     context::Context,
     exchange::{self, Allowance},
     global,
@@ -54,6 +58,8 @@ pub(super) struct Update<'a, 'b> {
     doubled: usize,
     /// The number of replaced slots whose new task has passed the monitor period.
     passed: usize,
+    /// The number of replaced slots whose new task runs.
+    up: usize,
     /// The next time at which a pause or a monitor period ends.
     changes_at: Option<Time>,
     last_settled: Option<Time>,
@@ -102,6 +108,7 @@ impl<'a, 'b> Update<'a, 'b> {
                 failed_at,
                 ..
             } => {
+                self.up += usize::from(up_since.is_some());
                 self.last_settled = self.last_settled.max(Some(at));
                 let pause = at + context.update_delay();
                 let [monitored, tolerated] = [up_since, failed_at]
@@ -136,9 +143,15 @@ impl<'a, 'b> Update<'a, 'b> {
         context: &Context<'_>,
         gate: Option<&'c Gate<'c>>,
     ) -> Allowance<'c> {
+        let is_on_trial = self.is_on_trial(context);
         Allowance {
             gate,
-            is_on_trial: self.is_on_trial(context),
+            is_on_trial,
+            phase: match self.batch(context).filter(|_| is_on_trial) {
+                Some(_) if self.up == 0 => Phase::NeedsCanary,
+                Some(_) => Phase::Monitoring,
+                None => Phase::Open,
+            },
             stops: match context.is_paused() {
                 true => 0,
                 false => context.parallelism().saturating_sub(self.down),
@@ -151,14 +164,27 @@ impl<'a, 'b> Update<'a, 'b> {
         // Further slots are replaced only after the trial. So a new leader can tell from the number of replaced slots
         // that the trial is over.
         let first = self.first(context);
-        self.replaced <= first && self.passed < first
+        let needed = self.batch(context).map_or(first, |_| first.min(1));
+        self.replaced <= first && self.passed < needed
     }
 
     /// Returns the number of slots in the trial.
     fn first(&self, context: &Context<'_>) -> usize {
-        context
-            .parallelism()
-            .min(self.replaced + self.outdated.len())
+        self.width(context).min(self.concerned())
+    }
+
+    /// Returns the number of slots that the update has replaced or must replace.
+    fn concerned(&self) -> usize {
+        self.replaced + self.outdated.len()
+    }
+
+    fn batch(&self, context: &Context<'_>) -> Option<usize> {
+        canary::batch(context, self.concerned())
+    }
+
+    /// Returns the largest number of slots that the update replaces at the same time.
+    fn width(&self, context: &Context<'_>) -> usize {
+        self.batch(context).unwrap_or_else(|| context.parallelism())
     }
 
     /// Plans the next step. `is_free` tells for each slot whether no other decision has claimed it.
@@ -190,11 +216,16 @@ impl<'a, 'b> Update<'a, 'b> {
         // Slots that are not running are replaced first, because that causes no interruption.
         let mut outdated = self.outdated.clone();
         outdated.sort_by_key(|slot| (slot.is_running(), !is_doubled(slot), slot.id.clone()));
-        let left = |taken| context.parallelism().saturating_sub(taken);
+        // The headroom of the nodes changes during an update, so no other decision depends on it.
+        let width = match self.batch(context) {
+            Some(batch) if canary::nodes_have_room(context) => batch,
+            _ => context.parallelism(),
+        };
+        let left = |taken| width.saturating_sub(taken);
         let (next, mut room) = match gate {
             // Members that are down may need each other to become healthy, so none of them waits for another.
             Some(_) => (usize::MAX, usize::MAX),
-            None if is_on_trial => (self.first(context) - self.replaced, left(self.doubled)),
+            None if is_on_trial => (left(self.replaced), left(self.doubled)),
             None => (left(self.busy), left(self.doubled)),
         };
         for slot in outdated.into_iter().take(next) {
@@ -248,6 +279,7 @@ impl<'a, 'b> Update<'a, 'b> {
             let name = wait::name(context, slot);
             match *progress {
                 Progress::Unconcerned | Progress::Outdated => None,
+                Progress::InFlight if slot.live().any(|task| canary::is_parked(task)) => None,
                 Progress::InFlight => Some(Wait::new(wait::start_of(context, slot), None)),
                 Progress::Settled {
                     up_since: None,
@@ -331,10 +363,10 @@ impl<'a, 'b> Update<'a, 'b> {
         if config.failure_action() == FailureAction::Continue {
             return None;
         }
-        let failures = progress::failures(context, self.progress.iter().map(|it| it.1));
+        let progress = self.progress.iter().map(|it| it.1);
+        let failures = progress::failures(context, self.width(context), progress);
         let last = failures.first()?;
-        let concerned = self.replaced + self.outdated.len();
-        if failures.len() as f32 / concerned as f32 <= config.max_failure_ratio {
+        if failures.len() as f32 / self.concerned() as f32 <= config.max_failure_ratio {
             return None;
         }
         let cause = format!("due to failure or early termination of task {}", last.id);
