@@ -1,6 +1,6 @@
 //! Reads and writes objects of Skep's own kinds. This also works while the leader is a Docker engine.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 
 pub use skep_model::resource::Kind;
 use skep_model::{
@@ -137,32 +137,156 @@ pub async fn change_with_labels<K: Kind>(
     labels: Labels,
     change: impl FnOnce(&mut K) -> bool,
 ) -> Result<K, Error> {
-    let (name, mut control) = (resource::name::<K>(name), client.control());
-    let found = find::<K>(client, by_name(name.clone())).await?.pop();
-    let old = found.map(|found| Record::<K>::of(&Arc::new(found)));
-    let whole = old.as_ref().map(|old| {
-        old.check_writable()
-            .and_then(|()| resource::read(old.resource()))
-    });
-    let mut value = whole.transpose().map_err(unusable)?.unwrap_or_default();
-    if !change(&mut value) {
-        return Ok(value);
+    let mut handle = Handle::new(client, name, stack);
+    handle.write(labels, change).await
+}
+
+/// An object that one client changes several times. The handle remembers what it has written, so that the next change
+/// needs no read.
+#[derive(Debug)]
+pub struct Handle<K> {
+    client: Client,
+    /// The name of the resource.
+    name: String,
+    stack: Option<String>,
+    expected: Expected,
+    kind: PhantomData<fn() -> K>,
+}
+
+/// The stored resource, as far as a handle knows it.
+#[derive(Debug, Default)]
+enum Expected {
+    #[default]
+    Unknown,
+    Absent,
+    Stored(Arc<Resource>),
+}
+
+impl<K: Kind> Handle<K> {
+    /// Creates the handle of an object that may exist. A new one belongs to `stack`.
+    pub fn new(client: &Client, name: &str, stack: Option<&str>) -> Self {
+        Self {
+            client: client.clone(),
+            name: resource::name::<K>(name),
+            stack: stack.map(str::to_owned),
+            expected: Expected::Unknown,
+            kind: PhantomData,
+        }
     }
-    if let Some(old) = old {
-        let (mut changed, has_labels) = (old.with(&value).map_err(unusable)?, !labels.is_empty());
-        changed.annotations_mut().labels.extend(labels);
-        let request = UpdateResourceRequest {
-            resource_version: changed.meta().version,
-            resource_id: changed.id,
-            annotations: changed.annotations.filter(|_| has_labels),
-            payload: changed.payload,
+
+    /// Lets the first change try to create the object before it reads it.
+    #[must_use]
+    pub fn expect_absent(self) -> Self {
+        Self {
+            expected: Expected::Absent,
+            ..self
+        }
+    }
+
+    /// As [`change_with_labels`]. If the stored object is not the expected one, `change` is called again with it.
+    ///
+    /// # Errors
+    /// The same as for [`change`].
+    pub async fn change(
+        &mut self,
+        labels: Labels,
+        mut change: impl FnMut(&mut K) -> bool,
+    ) -> Result<K, Error> {
+        if !matches!(self.expected, Expected::Unknown) {
+            match self.write(labels.clone(), &mut change).await {
+                Err(error) if !error.is_transient() => {}
+                result => return result,
+            }
+        }
+        self.write(labels, change).await
+    }
+
+    /// Removes the object, if it exists.
+    ///
+    /// # Errors
+    /// [`Error::Disconnected`] and [`Error::Refused`]
+    pub async fn remove(&mut self) -> Result<(), Error> {
+        if let Some(stored) = self.take_stored().await? {
+            let resource_id = stored.id.clone();
+            let mut control = self.client.control();
+            control
+                .remove_resource(RemoveResourceRequest { resource_id })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the state unknown, because the caller's write can fail or be cancelled.
+    async fn take_stored(&mut self) -> Result<Option<Arc<Resource>>, Error> {
+        Ok(match std::mem::take(&mut self.expected) {
+            Expected::Absent => None,
+            Expected::Stored(stored) => Some(stored),
+            Expected::Unknown => {
+                let mut found = find::<K>(&self.client, by_name(self.name.clone())).await?;
+                found.pop().map(Arc::new)
+            }
+        })
+    }
+
+    async fn write(
+        &mut self,
+        labels: Labels,
+        change: impl FnOnce(&mut K) -> bool,
+    ) -> Result<K, Error> {
+        let old = self.take_stored().await?.map(|it| Record::<K>::of(&it));
+        let whole = old.as_ref().map(|old| {
+            old.check_writable()
+                .and_then(|()| resource::read(old.resource()))
+        });
+        let mut value = whole.transpose().map_err(unusable)?.unwrap_or_default();
+        if !change(&mut value) {
+            return Ok(value);
+        }
+        let written = match old {
+            Some(old) => update(&self.client, old.with(&value).map_err(unusable)?, labels).await?,
+            None => {
+                let mut new = resource::new(self.name.clone(), &value, self.stack.as_deref());
+                new.annotations_mut().labels.extend(labels);
+                create(&self.client, new).await?
+            }
         };
-        control.update_resource(request).await?;
-        return Ok(value);
+        self.expected = written.map_or(Expected::Unknown, |it| Expected::Stored(Arc::new(it)));
+        Ok(value)
+    }
+}
+
+async fn update(
+    client: &Client,
+    mut changed: Resource,
+    labels: Labels,
+) -> Result<Option<Resource>, Status> {
+    let has_labels = !labels.is_empty();
+    changed.annotations_mut().labels.extend(labels);
+    let request = UpdateResourceRequest {
+        resource_version: changed.meta().version,
+        resource_id: changed.id,
+        annotations: changed.annotations.filter(|_| has_labels),
+        payload: changed.payload,
+    };
+    let reply = client.control().update_resource(request).await?;
+    Ok(reply.into_inner().resource)
+}
+
+/// Creates a resource. The first one of a kind is refused, and needs its extension.
+async fn create(client: &Client, new: Resource) -> Result<Option<Resource>, Status> {
+    let mut control = client.control();
+    let request = CreateResourceRequest {
+        annotations: new.annotations,
+        kind: new.kind,
+        payload: new.payload,
+    };
+    match control.create_resource(request.clone()).await {
+        Err(status) if status.code() == Code::InvalidArgument => {}
+        reply => return Ok(reply?.into_inner().resource),
     }
     let extension = CreateExtensionRequest {
         annotations: Some(Annotations {
-            name: K::NAME.to_owned(),
+            name: request.kind.clone(),
             ..Default::default()
         }),
         description: String::new(),
@@ -170,23 +294,10 @@ pub async fn change_with_labels<K: Kind>(
     if let Err(status) = control.create_extension(extension).await
         && status.code() != Code::AlreadyExists
     {
-        return Err(status.into());
+        return Err(status);
     }
-    let mut new = resource::new(name, &value, stack);
-    new.annotations_mut().labels.extend(labels);
-    let Resource {
-        annotations,
-        kind,
-        payload,
-        ..
-    } = new;
-    let request = CreateResourceRequest {
-        annotations,
-        kind,
-        payload,
-    };
-    control.create_resource(request).await?;
-    Ok(value)
+    let reply = control.create_resource(request).await?;
+    Ok(reply.into_inner().resource)
 }
 
 /// Removes an object, if it exists.
@@ -194,13 +305,7 @@ pub async fn change_with_labels<K: Kind>(
 /// # Errors
 /// [`Error::Disconnected`] and [`Error::Refused`]
 pub async fn remove<K: Kind>(client: &Client, name: &str) -> Result<(), Error> {
-    for found in find::<K>(client, by_name(resource::name::<K>(name))).await? {
-        let request = RemoveResourceRequest {
-            resource_id: found.id,
-        };
-        client.control().remove_resource(request).await?;
-    }
-    Ok(())
+    Handle::<K>::new(client, name, None).remove().await
 }
 
 pub(crate) fn by_name(name: String) -> Filters {

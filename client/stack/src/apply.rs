@@ -10,7 +10,9 @@ use skep_proto::{
 };
 
 use crate::{
-    Error, Event, Lock, Options, Plan, State, history, remove, retry, rollout, routes,
+    Error, Event, Lock, Options, Plan, State,
+    history::{self, Recorder},
+    remove, retry, rollout, routes,
     rules::Home,
     summary,
     verify::{self, Baseline},
@@ -33,10 +35,11 @@ pub async fn confirm(
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let mut result = Box::pin(rollout::run(client, state, plan, None, options, report)).await;
-    if result.is_ok() {
-        result = Box::pin(verify::run(client, state, plan, None, options, report)).await;
-    }
+    let rollout = rollout::run(client, state, plan, None, options, report);
+    let result = match Box::pin(rollout).await {
+        Ok(ids) => Box::pin(verify::run(client, state, plan, ids, None, options, report)).await,
+        Err(error) => Err(error),
+    };
     summarized(client, &state.stack, result).await
 }
 
@@ -53,8 +56,62 @@ pub async fn apply(
     report: &mut impl FnMut(Event),
 ) -> Result<u64, Error> {
     let stack = &state.stack;
-    let baseline = Baseline::read(client, state, options).await?;
-    lock.renew().await?;
+    let (baseline, ()) = tokio::try_join!(Baseline::read(client, state, options), lock.renew())?;
+    create_objects(client, plan).await?;
+    let mut revision = history::next(state, plan, &lock.user);
+    if let Some(by_hand) = history::by_hand(state)
+        .filter(|by_hand| *by_hand.spec() != plan.record && !plan.changes_nothing())
+    {
+        Recorder::new(client, state, by_hand.number)
+            .write(&by_hand, &Labels::new())
+            .await?;
+        revision.number = by_hand.number.saturating_add(1);
+    }
+    let recorder = Recorder::new(client, state, revision.number);
+    recorder.write(&revision, &history::labels(plan)).await?;
+    // A renamed service needs the ports and the volumes of its old name.
+    let (serving, others): (Vec<_>, Vec<_>) = plan
+        .removed
+        .iter()
+        .cloned()
+        .partition(|old| routes::serves_until_replaced(old.spec(), &plan.steps));
+    remove::remove_services(client, &others).await?;
+
+    // The specs refer to the new objects by their IDs.
+    let current = match plan.networks.is_empty() && plan.payloads.is_empty() {
+        true => None,
+        false => Some(State::read(client, stack).await?),
+    };
+    let rolled_out = async {
+        let current = current.as_ref().unwrap_or(state);
+        let ids = rollout::run(client, current, plan, Some(lock), options, report).await?;
+        remove::remove_services(client, &serving).await?;
+        verify::run(client, state, plan, ids, Some(&baseline), options, report).await
+    };
+    let result = Box::pin(rolled_out).await;
+    revision.set_outcome(match &result {
+        Ok(()) if options.detach => Outcome::Detached,
+        Ok(()) => Outcome::Done,
+        Err(_) => Outcome::Failed,
+    });
+    if let Err(error) = &result {
+        let cause = plan.confidential.hide(&error.cause()).replace('\n', ". ");
+        cause[..cause.floor_char_boundary(MAX_ERROR)].clone_into(&mut revision.error);
+    }
+    let finished = async {
+        let (mut state, ()) = tokio::try_join!(State::read(client, stack), lock.renew())?;
+        recorder.write(&revision, &Labels::new()).await?;
+        state.history.retain(|it| it.number != revision.number);
+        state.history.push(revision.clone());
+        clean(client, state).await
+    };
+    let finished = Box::pin(finished).await;
+    summarized(client, stack, result).await.and(finished)?;
+    Ok(revision.number)
+}
+
+/// Creates the networks, secrets, configs and volumes that the services need.
+async fn create_objects(client: &Client, plan: &Plan) -> Result<(), Error> {
     for network in &plan.networks {
         let request = &CreateNetworkRequest {
             spec: Some(network.clone()),
@@ -84,63 +141,7 @@ pub async fn apply(
         .await;
         created.map_err(|status| Error::about("volume", &name, status))?;
     }
-    let mut revision = history::next(state, plan, &lock.user);
-    if let Some(by_hand) = history::by_hand(state)
-        .filter(|by_hand| *by_hand.spec() != plan.record && !plan.changes_nothing())
-    {
-        history::write(client, stack, &by_hand, &Labels::new()).await?;
-        revision.number = by_hand.number.saturating_add(1);
-    }
-    history::write(client, stack, &revision, &history::labels(plan)).await?;
-    // A renamed service needs the ports and the volumes of its old name.
-    let (serving, others): (Vec<_>, Vec<_>) = plan
-        .removed
-        .iter()
-        .cloned()
-        .partition(|old| routes::serves_until_replaced(old.spec(), &plan.steps));
-    remove::remove_services(client, &others).await?;
-
-    let current = State::read(client, stack).await?;
-    let mut result = Box::pin(rollout::run(
-        client,
-        &current,
-        plan,
-        Some(lock),
-        options,
-        report,
-    ))
-    .await;
-    if result.is_ok() {
-        result = remove::remove_services(client, &serving).await;
-    }
-    if result.is_ok() {
-        result = Box::pin(verify::run(
-            client,
-            state,
-            plan,
-            Some(&baseline),
-            options,
-            report,
-        ))
-        .await;
-    }
-    revision.set_outcome(match &result {
-        Ok(()) if options.detach => Outcome::Detached,
-        Ok(()) => Outcome::Done,
-        Err(_) => Outcome::Failed,
-    });
-    if let Err(error) = &result {
-        let cause = plan.confidential.hide(&error.cause()).replace('\n', ". ");
-        cause[..cause.floor_char_boundary(MAX_ERROR)].clone_into(&mut revision.error);
-    }
-    let finished = async {
-        lock.renew().await?;
-        history::write(client, stack, &revision, &Labels::new()).await?;
-        clean(client, stack).await
-    };
-    let finished = finished.await;
-    summarized(client, stack, result).await.and(finished)?;
-    Ok(revision.number)
+    Ok(())
 }
 
 /// Adds to the error of a rollout what runs now.
@@ -186,10 +187,9 @@ async fn create(client: &Client, payload: Payload) -> Result<(), Error> {
 }
 
 /// Removes old revisions, and the versions that only they have needed.
-async fn clean(client: &Client, stack: &str) -> Result<(), Error> {
-    let mut state = State::read(client, stack).await?;
+async fn clean(client: &Client, mut state: State) -> Result<(), Error> {
     for revision in history::take_old(&mut state.history) {
-        history::remove(client, stack, &revision).await?;
+        history::remove(client, &state.stack, &revision).await?;
     }
     for stored in versions::unneeded(&state) {
         // A service may just have begun to use it. Then the managers refuse, and it stays.

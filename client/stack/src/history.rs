@@ -5,7 +5,10 @@ use std::{
     time::SystemTime,
 };
 
-use skep_client::{Client, resources};
+use skep_client::{
+    Client,
+    resources::{self, Handle},
+};
 use skep_model::{
     labels::Labels,
     rotation,
@@ -17,6 +20,7 @@ use skep_proto::{
     skep::{StackRevision, stack_revision::Outcome},
     v1::ServiceSpec,
 };
+use tokio::sync::Mutex;
 
 use crate::{
     Error, Plan, compare,
@@ -261,20 +265,29 @@ pub(crate) async fn has_stored_variables(client: &Client, stack: &str) -> Result
         .any(|labels| labels.contains_key(STORED_VARIABLES)))
 }
 
-pub(crate) async fn write(
-    client: &Client,
-    stack: &str,
-    revision: &StackRevision,
-    labels: &Labels,
-) -> Result<(), Error> {
-    let name = format!("{stack}/{}", revision.number);
-    let replace = |stored: &mut StackRevision| {
-        revision.clone_into(stored);
-        true
-    };
-    outlast(|_| resources::change_with_labels(client, &name, Some(stack), labels.clone(), replace))
-        .await?;
-    Ok(())
+/// Writes one revision, at the start of its deploy and at the end.
+pub(crate) struct Recorder(Mutex<Handle<StackRevision>>);
+
+impl Recorder {
+    pub fn new(client: &Client, state: &State, number: u64) -> Self {
+        let name = format!("{}/{number}", state.stack);
+        let handle = Handle::new(client, &name, Some(&state.stack));
+        let exists = state.history.iter().any(|it| it.number == number);
+        Self(Mutex::new(if exists {
+            handle
+        } else {
+            handle.expect_absent()
+        }))
+    }
+
+    pub async fn write(&self, revision: &StackRevision, labels: &Labels) -> Result<(), Error> {
+        let replace = |stored: &mut StackRevision| {
+            revision.clone_into(stored);
+            true
+        };
+        outlast(|_| async { self.0.lock().await.change(labels.clone(), replace).await }).await?;
+        Ok(())
+    }
 }
 
 /// Whether a revision marks the return of the data to Docker Compose. No deploy has a remark without a service.
@@ -293,7 +306,9 @@ pub(crate) async fn mark_hand_back(client: &Client, state: &State) -> Result<(),
         outcome: Outcome::Done.into(),
         ..Default::default()
     };
-    write(client, &state.stack, &mark, &Labels::new()).await?;
+    Recorder::new(client, state, mark.number)
+        .write(&mark, &Labels::new())
+        .await?;
     for revision in &state.history {
         remove(client, &state.stack, revision).await?;
     }

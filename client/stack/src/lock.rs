@@ -5,9 +5,13 @@ use std::{
     time::Duration,
 };
 
-use skep_client::{Client, resources};
+use skep_client::{Client, resources::Handle};
+use skep_model::labels::Labels;
 use skep_proto::skep::StackLock;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     Error, Event,
@@ -21,23 +25,21 @@ const EXPIRY: Duration = Duration::from_secs(15);
 
 /// The lock of a stack. Its holder must [keep](Self::keep_during) it while it works.
 pub struct Lock {
-    client: Client,
     stack: String,
     pub(crate) user: String,
     token: String,
     /// Two renewals at a time would conflict with each other.
-    renewing: tokio::sync::Mutex<()>,
+    record: Mutex<Handle<StackLock>>,
 }
 
 impl Lock {
     /// Creates a lock that is not taken yet. Others see the name of `user`.
     pub fn new(client: &Client, stack: &str, user: String) -> Self {
         Self {
-            client: client.clone(),
             stack: stack.to_owned(),
             user,
             token: format!("{:x}", RandomState::new().hash_one(std::process::id())),
-            renewing: Default::default(),
+            record: Mutex::new(Handle::new(client, stack, Some(stack)).expect_absent()),
         }
     }
 
@@ -58,10 +60,8 @@ impl Lock {
                 }
                 is_free
             };
-            match (
-                resources::change_if(&self.client, &self.stack, Some(&self.stack), take).await,
-                &seen,
-            ) {
+            let taken = self.record.lock().await.change(Labels::new(), take).await;
+            match (taken, &seen) {
                 (Ok(lock), _) if lock.token == self.token => return Ok(()),
                 (Ok(lock), None) => {
                     report(Event::Locked(lock.user.clone()));
@@ -111,13 +111,13 @@ impl Lock {
 
     /// Proves that this client still has the lock. It must do so before each change, because its machine may have slept.
     pub(crate) async fn renew(&self) -> Result<(), Error> {
-        let (_alone, start, mut conflicts) = (self.renewing.lock().await, Instant::now(), 0);
+        let (mut record, start, mut conflicts) = (self.record.lock().await, Instant::now(), 0);
         loop {
             let renew = |lock: &mut StackLock| {
                 lock.renewals = lock.renewals.wrapping_add(1);
                 lock.token == self.token
             };
-            match resources::change_if(&self.client, &self.stack, Some(&self.stack), renew).await {
+            match record.change(Labels::new(), renew).await {
                 Ok(lock) if lock.token == self.token => return Ok(()),
                 Ok(_) => {
                     return Err(Error::Refused(format!(
@@ -138,7 +138,7 @@ impl Lock {
     pub async fn release(&self) {
         let release = async {
             self.renew().await?;
-            Ok::<(), Error>(resources::remove::<StackLock>(&self.client, &self.stack).await?)
+            Ok::<(), Error>(self.record.lock().await.remove().await?)
         };
         let _ = timeout(RENEWAL, release).await;
     }

@@ -152,7 +152,21 @@ impl<W: Workspace> Planner<'_, W> {
         built: &[ClusterImage],
         purpose: Purpose,
     ) -> Result<Planned, W::Error> {
-        let (client, state) = (self.client, State::read(self.client, self.stack).await?);
+        let state = State::read(self.client, self.stack).await?;
+        Box::pin(self.plan_from(state, built, purpose)).await
+    }
+
+    /// Like [`Self::plan`], with a state that the caller has just read.
+    ///
+    /// # Errors
+    /// Has each mistake that was found.
+    pub async fn plan_from(
+        &mut self,
+        state: State,
+        built: &[ClusterImage],
+        purpose: Purpose,
+    ) -> Result<Planned, W::Error> {
+        let client = self.client;
         let (project, options) = match self.goal {
             Goal::Files(project, options) => (project, options),
             Goal::Revision { number, allowed } => {
@@ -160,7 +174,8 @@ impl<W: Workspace> Planner<'_, W> {
             }
         };
         let mut draft = Draft::new(state, project, options, &mut self.workspace)?;
-        let found = versions::find_all(client, &draft.state, &draft.wanted).await?;
+        let known = &mut self.findings.secrets;
+        let found = versions::find_all(client, &draft.state, &draft.wanted, known).await?;
         let questions = draft.resolve(found, built, &self.workspace)?;
         Box::pin(self.findings.ask(client, questions, purpose)).await?;
         if let Some(adoption) = &options.adoption {

@@ -124,7 +124,8 @@ pub async fn switch(
             options,
             report,
         ))
-        .await;
+        .await
+        .map(drop);
     }
     while !steps.is_empty() {
         let needed = BTreeSet::from_iter(
@@ -176,7 +177,9 @@ pub async fn await_tasks(
         steps: steps.collect(),
         ..Plan::default()
     };
-    Box::pin(rollout::run(client, &state, &plan, None, options, report)).await
+    Box::pin(rollout::run(client, &state, &plan, None, options, report))
+        .await
+        .map(drop)
 }
 
 /// Fails if a service would start empty beside another copy of its data.

@@ -35,12 +35,13 @@ pub async fn run(
     limit: Duration,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let mut forecasts = BTreeMap::new();
-    for step in plan.steps.iter().filter(|step| step.stored.is_some()) {
-        if let Some(answer) = forecast::of_step(client, state, step).await {
-            forecasts.insert(step.name().to_owned(), answer.into_inner().tasks);
-        }
-    }
+    let stored = plan.steps.iter().filter(|step| step.stored.is_some());
+    let asked = Vec::from_iter(stored.map(|step| async move {
+        let answer = forecast::of_step(client, state, step).await?;
+        Some((step.name().to_owned(), answer.into_inner().tasks))
+    }));
+    let answers: Vec<_> = stream::iter(asked).buffered(PARALLEL).collect().await;
+    let forecasts = BTreeMap::from_iter(answers.into_iter().flatten());
     let survey = Survey {
         state,
         plan,

@@ -61,7 +61,7 @@ struct Followed<'a> {
     is_done: bool,
 }
 
-/// Without `lock`, the plan changes nothing.
+/// Returns the IDs of the plan's services. Without `lock`, the plan changes nothing, and `state` has just been read.
 pub(crate) async fn run(
     client: &Client,
     state: &State,
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     lock: Option<&Lock>,
     options: Options,
     report: &mut impl FnMut(Event),
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let (mut waiting, mut followed) = (
         plan.steps.iter().collect::<Vec<_>>(),
         Vec::<Followed<'_>>::new(),
@@ -88,11 +88,17 @@ pub(crate) async fn run(
         let due = Vec::from_iter(
             waiting.extract_if(.., |step| failures.is_empty() && stage.is_due(step)),
         );
+        let earlier = match lock {
+            Some(lock) => Box::pin(prepare_stage(client, lock, &due)).await?,
+            None if due.is_empty() => Vec::new(),
+            None => state.tasks.clone(),
+        };
         for step in due {
-            if let Some(lock) = lock.filter(|_| step.action != Action::Keep) {
+            let service = Box::pin(begin(client, state, step, &earlier, report)).await?;
+            // The removal of the old service has taken a while.
+            if let Some(lock) = lock.filter(|_| step.action == Action::Recreate) {
                 lock.renew().await?;
             }
-            let service = Box::pin(begin(client, state, step, report)).await?;
             Box::pin(waiver.apply_to_update(client, &service.id)).await?;
             followed.push(service);
         }
@@ -100,7 +106,7 @@ pub(crate) async fn run(
             && failures.is_empty()
             && (options.detach || followed.iter().all(|it| it.is_done))
         {
-            return Ok(());
+            return Ok(followed.into_iter().map(|it| it.id).collect());
         }
         if followed.iter().all(|it| it.is_done) {
             return Err(Error::answer(
@@ -297,20 +303,31 @@ async fn create(
     })
 }
 
-/// Changes a service, and begins to follow it.
+/// Renews the lock if one of the steps changes its service. Returns the present tasks of their services.
+async fn prepare_stage(client: &Client, lock: &Lock, steps: &[&Step]) -> Result<Vec<Task>, Error> {
+    let renewed = async {
+        match steps.iter().any(|step| step.action != Action::Keep) {
+            true => lock.renew().await,
+            false => Ok(()),
+        }
+    };
+    let stored = steps.iter().flat_map(|step| &step.stored);
+    let ids = Vec::from_iter(stored.map(|service| service.id.clone()));
+    let (tasks, ()) = tokio::try_join!(outlast(|_| state::tasks(client, ids.clone())), renewed)?;
+    Ok(tasks)
+}
+
+/// Changes a service, and begins to follow it. The failures among the `earlier` tasks do not count.
 async fn begin<'a>(
     client: &Client,
     state: &State,
     step: &'a Step,
+    earlier: &[Task],
     report: &mut impl FnMut(Event),
 ) -> Result<Followed<'a>, Error> {
-    let failures = match (&step.action, &step.stored) {
-        (Action::Keep | Action::Update(_), Some(stored)) => {
-            Failures::ignoring(&outlast(|_| state::tasks(client, vec![stored.id.clone()])).await?)
-        }
-        _ => Failures::default(),
-    };
     let id = send(client, state, step, report).await?;
+    let own = Vec::from_iter(earlier.iter().filter(|task| task.service_id == id).cloned());
+    let failures = Failures::ignoring(&own);
     let mut convergence = Convergence::new(client, &id);
     if step.action == Action::Keep {
         // If it was rolled back, then to the spec that the file has.

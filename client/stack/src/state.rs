@@ -93,6 +93,8 @@ impl State {
             mut of_configs,
             mut of_nodes,
         ] = [(); 4].map(|()| client.control());
+        // The IDs of the services are not known yet, but a task has the name of its service.
+        let prefix = format!("{stack}_");
         let (
             labelled,
             nodes,
@@ -106,6 +108,7 @@ impl State {
             images,
             shared,
             expiry,
+            named_tasks,
         ) = tokio::try_join!(
             resources::list_of_stack::<VolumeRecord>(client, stack).err_into(),
             of_nodes.list_nodes(ListNodesRequest::default()).err_into(),
@@ -125,6 +128,13 @@ impl State {
             origins::list(client),
             resources::list::<SharedNetwork>(client).err_into(),
             resources::get::<StackExpiry>(client, stack).err_into(),
+            list_tasks(
+                client,
+                list_tasks_request::Filters {
+                    name_prefixes: vec![prefix.clone()],
+                    ..Default::default()
+                }
+            ),
         )?;
         let is_guest = |shared: &SharedNetwork| {
             Stacks::read(&shared.stacks).any(|stacks| stacks.contains(stack))
@@ -165,14 +175,17 @@ impl State {
             is_locked: !locks.is_empty(),
             expiry,
         };
-        state.tasks = tasks(
-            client,
-            state
-                .own_services()
-                .map(|service| service.id.clone())
-                .collect(),
-        )
-        .await?;
+        let (named, others): (Vec<_>, Vec<_>) = state
+            .own_services()
+            .partition(|service| service.spec().annotations().name.starts_with(&prefix));
+        let named = BTreeSet::from_iter(named.into_iter().map(|service| &service.id));
+        let mut own = tasks(client, others.iter().map(|it| it.id.clone()).collect()).await?;
+        own.extend(
+            named_tasks
+                .into_iter()
+                .filter(|task| named.contains(&task.service_id)),
+        );
+        state.tasks = own;
         let unable = state
             .nodes
             .iter()
@@ -183,13 +196,7 @@ impl State {
             ..Default::default()
         };
         if !filters.node_ids.is_empty() {
-            let found = client
-                .control()
-                .list_tasks(ListTasksRequest {
-                    filters: Some(filters),
-                })
-                .await?;
-            state.unruled = found.into_inner().tasks;
+            state.unruled = list_tasks(client, filters).await?;
         }
         state.sort();
         Ok(state)
@@ -452,10 +459,18 @@ pub(crate) async fn tasks(client: &Client, service_ids: Vec<String>) -> Result<V
     if service_ids.is_empty() {
         return Ok(Vec::new());
     }
-    let filters = Some(list_tasks_request::Filters {
+    let filters = list_tasks_request::Filters {
         service_ids,
         ..Default::default()
-    });
+    };
+    list_tasks(client, filters).await
+}
+
+async fn list_tasks(
+    client: &Client,
+    filters: list_tasks_request::Filters,
+) -> Result<Vec<Task>, Error> {
+    let filters = Some(filters);
     let reply = client
         .control()
         .list_tasks(ListTasksRequest { filters })

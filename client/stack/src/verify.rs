@@ -51,6 +51,7 @@ impl Baseline {
 }
 
 /// Waits until each address answers, or has had its time. Without a `baseline`, the deploy has changed nothing.
+/// `service_ids` are those of the plan's services.
 ///
 /// # Errors
 /// [`Error::Failed`] if the deploy has broken an address. Its service is rolled back if that loses nothing.
@@ -58,20 +59,76 @@ pub(crate) async fn run(
     client: &Client,
     state: &State,
     plan: &Plan,
+    mut service_ids: Vec<String>,
     baseline: Option<&Baseline>,
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let services = outlast(|_| all_services(client, Some(&state.stack))).await?;
-    if options.detach || services.is_empty() {
+    let is_left = |service: &&Service| {
+        let name = &service.spec().annotations().name;
+        plan.steps.iter().all(|step| step.name() != name)
+            && plan.removed.iter().all(|removed| removed.id != service.id)
+    };
+    service_ids.extend(ids(state.own_services().filter(is_left)));
+    if options.detach || service_ids.is_empty() {
         return Ok(());
     }
+    let (services, Verdict { warnings, failures }) = tokio::try_join!(
+        outlast(|_| all_services(client, Some(&state.stack))),
+        watch(client, plan, service_ids, baseline, options, report),
+    )?;
+    warnings
+        .iter()
+        .map(advice)
+        .map(Event::Warning)
+        .for_each(&mut *report);
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let mut lines = Vec::from_iter(failures.iter().map(advice));
+    for service in &services {
+        let name = &service.spec().annotations().name;
+        let old = decision::replaced(service, plan);
+        let Some(old) = old.filter(|_| failures.iter().any(|check| check.service == *name)) else {
+            continue;
+        };
+        if let Some(obstacle) = decision::obstacle(old, service.spec()) {
+            lines.push(format!("{name} is not rolled back, because {obstacle}"));
+            continue;
+        }
+        report(Event::Progress {
+            service: name.clone(),
+            text: "rolling back".to_owned(),
+        });
+        lines.push(match roll_back(client, service, options).await {
+            Ok(()) => format!("{name} was rolled back"),
+            Err(error) => format!("The rollback of {name} has failed: {error}"),
+        });
+    }
+    Err(rollout::failure(state, plan, lines, &[]))
+}
+
+/// The addresses that still fail after their time.
+struct Verdict {
+    warnings: Vec<AddressCheck>,
+    failures: Vec<AddressCheck>,
+}
+
+/// Checks the addresses of these services until each one answers, or has had its time.
+async fn watch(
+    client: &Client,
+    plan: &Plan,
+    ids: Vec<String>,
+    baseline: Option<&Baseline>,
+    options: Options,
+    report: &mut impl FnMut(Event),
+) -> Result<Verdict, Error> {
     let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
     // A task that crashes meanwhile has no check. Its last failure must still count.
     let (mut latest, mut shown) = (BTreeMap::new(), BTreeMap::new());
     let mut failing_since = BTreeMap::new();
-    let (warnings, failures) = loop {
-        for check in outlast(|_| reachability::fresh(client, ids(services.iter()))).await? {
+    loop {
+        for check in outlast(|_| reachability::fresh(client, ids.clone())).await? {
             let check = decision::fail_if_outdated(check);
             match check.state() {
                 Reached::Up => drop(failing_since.remove(&key(&check))),
@@ -103,7 +160,10 @@ pub(crate) async fn run(
         };
         let mut waiting = with(Decision::Wait);
         if waiting.is_empty() {
-            break (with(Decision::Warn), with(Decision::Fail));
+            return Ok(Verdict {
+                warnings: with(Decision::Warn),
+                failures: with(Decision::Fail),
+            });
         }
         waiting.dedup_by_key(|check| check.service.clone());
         // The first rounds show nothing, because the proxy needs a moment for a new route.
@@ -118,36 +178,7 @@ pub(crate) async fn run(
         }
         sleep(pause).await;
         pause = MAX_PAUSE.min(2 * pause);
-    };
-    warnings
-        .iter()
-        .map(advice)
-        .map(Event::Warning)
-        .for_each(&mut *report);
-    if failures.is_empty() {
-        return Ok(());
     }
-    let mut lines = Vec::from_iter(failures.iter().map(advice));
-    for service in &services {
-        let name = &service.spec().annotations().name;
-        let old = decision::replaced(service, plan);
-        let Some(old) = old.filter(|_| failures.iter().any(|check| check.service == *name)) else {
-            continue;
-        };
-        if let Some(obstacle) = decision::obstacle(old, service.spec()) {
-            lines.push(format!("{name} is not rolled back, because {obstacle}"));
-            continue;
-        }
-        report(Event::Progress {
-            service: name.clone(),
-            text: "rolling back".to_owned(),
-        });
-        lines.push(match roll_back(client, service, options).await {
-            Ok(()) => format!("{name} was rolled back"),
-            Err(error) => format!("The rollback of {name} has failed: {error}"),
-        });
-    }
-    Err(rollout::failure(state, plan, lines, &[]))
 }
 
 async fn roll_back(client: &Client, service: &Service, options: Options) -> Result<(), Error> {

@@ -1,7 +1,11 @@
 //! The versions of a stack's secrets and configs. Their content cannot change, so new content gets the next name:
 //! `db`, `db-v2`, `db-v3`.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use futures_util::future::try_join_all;
 use skep_client::Client;
@@ -26,14 +30,35 @@ use crate::{
     state::{State, Stored},
 };
 
+/// The data of the secrets that a command has compared, by their IDs. The data of a secret cannot change.
+#[derive(Default)]
+pub(crate) struct KnownSecrets(BTreeMap<String, Vec<u8>>);
+
+impl fmt::Debug for KnownSecrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
 /// Returns the name of the stored version that has the content of each secret and config of a stack.
 pub(crate) async fn find_all(
     client: &Client,
     state: &State,
     stack: &Stack,
+    known: &mut KnownSecrets,
 ) -> Result<Vec<Option<String>>, Error> {
-    let find = |payload| outlast(move |_| find(client, state, payload));
-    try_join_all(stack.payloads.iter().map(find)).await
+    let earlier = &*known;
+    let find = |payload| outlast(move |_| find(client, state, payload, earlier));
+    let found = try_join_all(stack.payloads.iter().map(find)).await?;
+    for (payload, version) in stack.payloads.iter().zip(&found) {
+        if let Some(version) = version.filter(|it| it.kind == PayloadKind::Secret) {
+            known
+                .0
+                .insert(version.id.to_owned(), payload.spec.data.to_vec());
+        }
+    }
+    let name = |version: Stored<'_>| version.annotations.name.clone();
+    Ok(found.into_iter().map(|version| version.map(name)).collect())
 }
 
 /// Makes the specs refer to the stored `images`.
@@ -105,12 +130,21 @@ fn image_of_team(state: &State, spec: &ServiceSpec) -> Option<String> {
 }
 
 /// Returns the name of the stored version with this content.
-async fn find(client: &Client, state: &State, payload: &Payload) -> Result<Option<String>, Error> {
+async fn find<'a>(
+    client: &Client,
+    state: &'a State,
+    payload: &Payload,
+    known: &KnownSecrets,
+) -> Result<Option<Stored<'a>>, Error> {
     for version in candidates(state, payload) {
         let secret = state.secrets.iter().find(|secret| secret.id == version.id);
-        match secret {
-            Some(secret) if !has_data(client, secret, &payload.spec).await? => {}
-            _ => return Ok(Some(version.annotations.name.clone())),
+        let is_same = match (secret, known.0.get(version.id)) {
+            (None, _) => true,
+            (Some(_), Some(data)) => data[..] == payload.spec.data[..],
+            (Some(secret), None) => has_data(client, secret, &payload.spec).await?,
+        };
+        if is_same {
+            return Ok(Some(version));
         }
     }
     Ok(None)

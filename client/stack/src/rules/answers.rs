@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::volume::account::Account;
 use skep_proto::skep::{CompareUploadRequest, DescribeImageRequest, ImageFacts, UploadChanges};
 
-use crate::adoption::Comparison;
+use crate::{adoption::Comparison, versions::KnownSecrets};
 
 /// The questions for one plan.
 #[derive(Debug, Default)]
@@ -22,6 +22,7 @@ pub struct Questions {
 pub struct Findings {
     /// By the reference of the image. A later plan of the same deploy does not ask again.
     pub(crate) images: BTreeMap<String, Result<ImageFacts, String>>,
+    pub(crate) secrets: KnownSecrets,
     /// The copies that nodes have of the new volumes and directories.
     pub(crate) account: Account,
     /// By the name of the volume.

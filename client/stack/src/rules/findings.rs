@@ -102,9 +102,12 @@ impl Findings {
                 ask_node(|| async move { deploys().describe_image(request.clone()).await }).await,
             )
         });
-        self.images
-            .extend(images.buffer_unordered(PARALLEL).collect::<Vec<_>>().await);
-        self.account = search(client, Vec::from_iter(questions.places)).await?;
+        let (images, account) = tokio::join!(
+            images.buffer_unordered(PARALLEL).collect::<Vec<_>>(),
+            search(client, Vec::from_iter(questions.places)),
+        );
+        self.images.extend(images);
+        self.account = account?;
         compare_imports(client, &mut self.account).await?;
         let uploads = stream::iter(questions.uploads).map(|mut request| async move {
             request.overwrite &= purpose == Purpose::Apply;

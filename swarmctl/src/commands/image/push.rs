@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use clap::Args;
 use skep_archives::{Archive, Packed, Platform};
-use skep_client::Client;
 use skep_model::{ability::Ability, cluster_image, constraint::go_architecture, node};
 use skep_proto::{
     skep::{Blob, ClusterImage},
@@ -35,7 +34,7 @@ pub(crate) struct Push {
 impl Push {
     pub(super) async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
         let client = session.connect().await?;
-        let pusher = Pusher::new(&client).await?;
+        let pusher = Pusher::new(skep_stack::state::nodes(&client).await?)?;
         let path = Path::new(if self.source == "-" {
             "/dev/stdin"
         } else {
@@ -83,8 +82,7 @@ pub(crate) struct Pusher {
 }
 
 impl Pusher {
-    pub(crate) async fn new(client: &Client) -> Result<Self, Error> {
-        let nodes = skep_stack::state::nodes(client).await?;
+    pub(crate) fn new(nodes: Vec<Node>) -> Result<Self, Error> {
         let mut counts = BTreeMap::<String, usize>::new();
         for node in nodes.iter().filter(|it| Ability::ClusterImages.is_on(it)) {
             *counts

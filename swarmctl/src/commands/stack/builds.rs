@@ -46,15 +46,14 @@ impl BuildFlags {
     }
 
     /// Builds all images, and changes nothing in the cluster.
-    pub(super) async fn run(
+    pub(super) fn run(
         &self,
         session: &mut Session<'_>,
-        client: &Client,
         orders: &[Order],
-        stored: &[ClusterImage],
+        state: &State,
         quiet: bool,
     ) -> Result<Built, Error> {
-        let (builder, pusher) = (self.builder.find()?, Pusher::new(client).await?);
+        let (builder, pusher) = (self.builder.find()?, Pusher::new(state.nodes.clone())?);
         session.io.out.flush()?;
         let mut built = Built::default();
         for order in orders {
@@ -62,7 +61,8 @@ impl BuildFlags {
             let name = cluster_image::name(image).unwrap_or_default();
             let find = |mut ids: Vec<String>| {
                 ids.sort();
-                let mut images = stored
+                let mut images = state
+                    .images
                     .iter()
                     .filter(|stored| stored.names.contains(&name) && !stored.node_ids.is_empty());
                 images.find(|stored| part_ids(stored) == ids).cloned()

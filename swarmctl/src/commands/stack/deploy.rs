@@ -2,15 +2,14 @@
 
 use clap::Args;
 use skep_client::Client;
-use skep_compose::{Confidential, Options, Project};
+use skep_compose::{Confidential, Options, Project, VariableFiles};
 use skep_model::rights::Level;
 use skep_stack::{
     State,
     adoption::{Adoption, search},
     consent::Harm,
     planner::Goal,
-    retry::outlast,
-    state, variables,
+    variables,
 };
 
 use super::{
@@ -64,12 +63,10 @@ impl Deploy {
             Err(error) => return Err(offline(session, &options, error)),
         };
         session.require(Level::Deployer, Some(&stack))?;
-        (options.name, options.stored) = (
-            Some(stack.clone()),
-            variables::for_deploy(&client, &stack).await?,
-        );
+        let (stored, state) = read(&client, &stack).await?;
+        (options.name, options.stored) = (Some(stack.clone()), stored);
         let mut choices = self.files.options();
-        choices.adoption = Box::pin(self.adoption(session, &client, &stack, &mut options)).await?;
+        choices.adoption = Box::pin(self.adoption(session, &client, &state, &mut options)).await?;
         let project = Project::load(&options, &Disk).map_err(source::mistake)?;
         let confidential = project.confidential.clone();
         session.confidential = confidential.clone();
@@ -81,7 +78,7 @@ impl Deploy {
             flags: &self.flags,
             files: Some(&self.files),
         };
-        Box::pin(release.run(session))
+        Box::pin(release.run(session, state))
             .await
             .map_err(|error| hide(&confidential, error))
     }
@@ -91,32 +88,36 @@ impl Deploy {
         &self,
         session: &mut Session<'_>,
         client: &Client,
-        stack: &str,
+        state: &State,
         options: &mut Options,
     ) -> Result<Option<Adoption>, Error> {
         if self.files.adopt {
             session.require(Level::Admin, None)?;
-        } else if self.files.no_adopt
-            || !outlast(|_| state::all_services(client, Some(stack)))
-                .await?
-                .is_empty()
-        {
+        } else if self.files.no_adopt || state.own_services().next().is_some() {
             return Ok(None);
         }
-        let state = State::read(client, stack).await?;
-        let found = search::find(client, &state).await?;
+        let found = search::find(client, state).await?;
         if !self.files.adopt {
             return session
-                .print_warnings(&search::check_absent(&state, &found)?)
+                .print_warnings(&search::check_absent(state, &found)?)
                 .map(|()| None);
         }
-        let Some(project) = search::choose(&state, found)? else {
+        let Some(project) = search::choose(state, found)? else {
             return Ok(None);
         };
         Ok(Some(
             Adoption::begin(client, project, options, &Disk, git::is_committed).await?,
         ))
     }
+}
+
+/// Reads the stored variables of a stack, and the cluster.
+async fn read(client: &Client, stack: &str) -> Result<(VariableFiles, State), Error> {
+    let (stored, state) = tokio::join!(
+        Box::pin(variables::for_deploy(client, stack)),
+        Box::pin(State::read(client, stack)),
+    );
+    Ok((stored?, state?))
 }
 
 /// Removes the stored values from an error.
@@ -151,16 +152,13 @@ impl Rollback {
             flags: &self.flags,
             files: None,
         };
-        let services = outlast(|_| state::all_services(&client, Some(&stack))).await?;
-        let names = Vec::from_iter(
-            services
-                .iter()
-                .map(|service| service.spec().annotations().name.clone()),
-        );
-        let confidential =
-            Confidential::new(&variables::for_deploy(&client, &stack).await?, &names);
+        let (stored, state) = read(&client, &stack).await?;
+        let services = state.own_services();
+        let names =
+            Vec::from_iter(services.map(|service| service.spec().annotations().name.clone()));
+        let confidential = Confidential::new(&stored, &names);
         session.confidential = confidential.clone();
-        Box::pin(release.run(session))
+        Box::pin(release.run(session, state))
             .await
             .map_err(|error| hide(&confidential, error))
     }

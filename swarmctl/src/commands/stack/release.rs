@@ -9,6 +9,7 @@ use skep_stack::{
     adoption::switch,
     consent::{self, Loss},
     expiry, forecast,
+    planned_volumes::{self, PlannedVolume},
     planner::{Goal, Planned, Planner, Purpose},
     points, preflight, rights,
 };
@@ -49,7 +50,8 @@ struct Prepared {
 }
 
 impl Release<'_> {
-    pub async fn run(self, session: &mut Session<'_>) -> Result<(), Error> {
+    /// `state` must have just been read.
+    pub async fn run(self, session: &mut Session<'_>, state: State) -> Result<(), Error> {
         let Self {
             client,
             stack,
@@ -70,21 +72,33 @@ impl Release<'_> {
             workspace,
             findings: Default::default(),
         };
-        let mut prepared = Box::pin(self.prepare(session, &mut planner)).await?;
+        let mut prepared = Box::pin(self.prepare(session, &mut planner, state)).await?;
         let (planned, uploads) = (&mut prepared.planned, &planner.workspace.uploads);
         let has_content = !prepared.built.new.is_empty()
             || !uploads.missing(&planned.state, &planned.plan).is_empty();
         if flags.dry_run || self.is_check() {
             let warnings = forecast::warnings(client, &planned.state, &planned.plan).await;
             planned.plan.warnings.extend(warnings);
-            show::plan(session, client, self.goal, planned, uploads).await?;
+            show::plan(
+                session,
+                self.goal,
+                planned,
+                uploads,
+                self.volumes(planned).await,
+            )?;
             return match self.is_check() && (has_content || !planned.plan.changes_nothing()) {
                 true => Err(Error::Differs),
                 false => Ok(()),
             };
         }
         if !has_content && self.is_done(planned) && !planned.state.is_locked {
-            show::plan(session, client, self.goal, planned, uploads).await?;
+            show::plan(
+                session,
+                self.goal,
+                planned,
+                uploads,
+                self.volumes(planned).await,
+            )?;
             self.renew(session, &planned.state).await?;
             return self.confirm(session, planned).await;
         }
@@ -99,6 +113,15 @@ impl Release<'_> {
             result.and(renewed)
         };
         with_lock(session, client, stack, work).await
+    }
+
+    async fn volumes(self, planned: &Planned) -> Vec<PlannedVolume> {
+        Box::pin(planned_volumes::read(
+            self.client,
+            &planned.state,
+            &planned.plan,
+        ))
+        .await
     }
 
     fn expires(self) -> Option<Duration> {
@@ -139,6 +162,7 @@ impl Release<'_> {
         self,
         session: &mut Session<'_>,
         planner: &mut Planner<'_, Machine<'_>>,
+        state: State,
     ) -> Result<Prepared, Error> {
         let Self {
             client,
@@ -147,7 +171,7 @@ impl Release<'_> {
             ..
         } = self;
         // A mistake in the files must not wait for the builds.
-        let mut planned = planner.plan(&[], Purpose::Preview).await?;
+        let mut planned = planner.plan_from(state, &[], Purpose::Preview).await?;
         source::warn(session, &planned.problems)?;
         let is_limited = rights::check(client, stack, &planned.plan, &[])
             .await?
@@ -168,14 +192,7 @@ impl Release<'_> {
         {
             built = files
                 .building
-                .run(
-                    session,
-                    client,
-                    &planned.builds,
-                    &planned.state.images,
-                    flags.quiet,
-                )
-                .await?;
+                .run(session, &planned.builds, &planned.state, flags.quiet)?;
             if built.new.is_empty() {
                 planned = planner.plan(&built.stored, Purpose::Preview).await?;
             } else if is_limited {
@@ -226,10 +243,14 @@ impl Release<'_> {
             planned.plan.commit = git::commit(&project.directory).unwrap_or_default();
         }
         let (Planned { state, plan, .. }, uploads) = (&planned, &planner.workspace.uploads);
-        rights::check(client, stack, plan, &[]).await?;
+        let (checked, volumes) = tokio::join!(
+            rights::check(client, stack, plan, &[]),
+            self.volumes(&planned)
+        );
+        checked?;
         // A question here would block the renewal of the lock.
         consent::refuse(&(&planned.losses - &accepted))?;
-        show::plan(session, client, self.goal, &planned, uploads).await?;
+        show::plan(session, self.goal, &planned, uploads, volumes)?;
         if let Some(lifetime) = self.expires().filter(|_| state.expiry.is_none()) {
             expiry::create(client, state, lifetime).await?;
         }

@@ -1,13 +1,12 @@
 //! Prints the plan of a deploy.
 
 use serde_json::json;
-use skep_client::Client;
 use skep_model::service::{container, is_job};
 use skep_stack::{
     Action,
     builds::Order,
     history,
-    planned_volumes::{self, Content, PlannedVolume},
+    planned_volumes::{Content, PlannedVolume},
     planner::{Goal, Planned},
     rules::Copied,
     variables,
@@ -41,12 +40,12 @@ fn row(action: &str, kind: &str, name: &str, details: &str) -> Row {
     }
 }
 
-pub(super) async fn plan(
+pub(super) fn plan(
     session: &mut Session<'_>,
-    client: &Client,
     goal: &Goal,
     planned: &Planned,
     uploads: &Uploads,
+    mut volumes: Vec<PlannedVolume>,
 ) -> Result<(), Error> {
     let Planned {
         state,
@@ -65,7 +64,6 @@ pub(super) async fn plan(
             .into_iter()
             .map(|position| uploads.name(position)),
     );
-    let mut volumes = Box::pin(planned_volumes::read(client, state, plan)).await;
     let transfers = Vec::from_iter(
         planned
             .takeover
