@@ -1,6 +1,6 @@
-"""Measures what a user waits for: a changed line of the shop beside Docker Compose, and a first push beside Docker's.
+"""Measures what a user waits for: a deploy of a changed line, a deploy from far away, and a first push.
 
-The servers are those of `cluster setup`. The user's machine has a stock engine, which builds for both sides.
+The servers are those of `cluster setup`. The user's machine has a stock engine, which builds for Skep and for Docker Compose.
 """
 
 import argparse
@@ -19,6 +19,7 @@ from cluster import request
 from compose.targets import COMPOSE
 from host import execute
 from registry import SHOP
+from relay import SOCKET, Relay
 from servers import REGISTRY, SWITCH, Bed
 from waiting import Load, wait
 
@@ -34,9 +35,11 @@ IMAGE_BYTES = 250_000_000
 LINK = "tbf rate 20mbit burst 32kb latency 50ms"
 # One engine can publish the port only once.
 FOR_COMPOSE = {"web": {"deploy": {"replicas": 1}}}
-# Compose replaces all replicas of a service at once.
-AT_ONCE = {"app": {"deploy": {"update_config": {"parallelism": 0}}}}
+ONE_REPLICA = {"app": {"deploy": {"replicas": 1}}}
 FILES = "-f compose.yaml -f compose.override.yaml"
+
+# The seconds that a relay adds to each round trip of a distant client.
+ROUND_TRIP = 0.25
 
 Results = Iterator[tuple[str, str, float]]
 
@@ -51,7 +54,7 @@ def changed_lines(user: User, server: Bare, rounds: int) -> Results:
     """The deploys of Skep fail unless each request is answered meanwhile."""
     laptop = user.machine
     laptop.run(f"cp -r '{SHOP}' /var/lib/shop")
-    for name, services in {"engine": FOR_COMPOSE, "at-once": AT_ONCE}.items():
+    for name, services in {"engine": FOR_COMPOSE, "one": ONE_REPLICA}.items():
         laptop.path(f"/var/lib/shop/{name}.yaml").write_text(json.dumps({"services": services}))
 
     def deploy(command: str) -> float:
@@ -59,13 +62,34 @@ def changed_lines(user: User, server: Bare, rounds: int) -> Results:
 
     compose = f"{COMPOSE} {FILES} -f engine.yaml up --build --wait"
     deploy(compose)
-    deploy("swarmctl deploy")
     for _ in range(rounds):
         yield "changed line", "Docker", deploy(compose)
-        for name, files in {"Skep": "", "Skep, all replicas at once": f"{FILES} -f at-once.yaml"}.items():
+        for name, files in {"Skep": "", "Skep, one replica": f"{FILES} -f one.yaml"}.items():
+            # The measured deploy must not also change the number of replicas.
+            deploy(f"swarmctl deploy {files}")
             with Load(lambda: request(laptop.connect(server.address, 8080), "/"), pause=0.1):
                 yield "changed line", name, deploy(f"swarmctl deploy {files}")
     laptop.run(f"cd /var/lib/shop; {COMPOSE} down; swarmctl stack rm shop")
+
+
+def round_trips(server: Bare, rounds: int) -> Results:
+    """Divides the time that a distance adds to a deploy by the time of one round trip. The connection is open already."""
+    server.run(f"cp -r '{SHOP}' /var/lib/far")
+    server.run("swarmctl node update --label-add shop=data node1; echo beeswax | swarmctl secret create shop_db_password -")
+    command = f"cd /var/lib/far; REGISTRY={REGISTRY}/ swarmctl --socket {SOCKET} deploy --name shop -f compose.yaml"
+    with Relay(server) as relay:
+
+        def deploy(round_trip: float, script: str) -> float:
+            relay.round_trip, start = round_trip, time.monotonic()
+            server.run(script)
+            return time.monotonic() - start
+
+        server.run(command)
+        for _ in range(rounds):
+            for what, change in {"changed": "date +'# %N' >>/var/lib/far/app.py", "unchanged": "true"}.items():
+                near, far = (deploy(round_trip, f"{change}; {command}") for round_trip in (0, ROUND_TRIP))
+                yield f"round trips, {what}", "Skep", (far - near) / ROUND_TRIP
+    server.run("swarmctl stack rm shop")
 
 
 def write_layers(directory: Path) -> None:
@@ -110,7 +134,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", choices=["line", "push"])
+    parser.add_argument("--only", choices=["line", "far", "push"], action="append")
     options = parser.parse_args()
     assert COMPOSE.exists(), "Docker Compose is missing; run .ci/install/compose"
     results: dict[tuple[str, str], list[float]] = defaultdict(list)
@@ -122,15 +146,19 @@ def main() -> None:
         server, *_ = user.servers(3)
         user.swarmctl(f"cluster setup --env SWARM_INSECURE_REGISTRY={REGISTRY} node1 node2 node3")
         wait("the engine", lambda: user.machine.run("docker info"))
-        parts = {"line": changed_lines(user, server, options.rounds), "push": first_pushes(user, options.rounds)}
-        for part in [options.only] if options.only else parts:
+        parts = {
+            "line": changed_lines(user, server, options.rounds),
+            "far": round_trips(server, options.rounds),
+            "push": first_pushes(user, options.rounds),
+        }
+        for part in options.only or parts:
             for what, name, value in parts[part]:
                 results[what, name].append(value)
     print("| measurement | program | median | range | multiple of Docker's |\n|---|---|---|---|---|")
     for (what, name), values in sorted(results.items()):
-        ratio = statistics.median(own / other for own, other in zip(values, results[what, "Docker"], strict=True))
-        spread = f"{min(values):.1f} to {max(values):.1f}"
-        print(f"| {what} | {name} | {statistics.median(values):.1f} | {spread} | {ratio:.2f} |")
+        ratios = [own / other for own, other in zip(values, results.get((what, "Docker"), []), strict=False)]
+        spread, ratio = f"{min(values):.1f} to {max(values):.1f}", f"{statistics.median(ratios):.2f}" if ratios else ""
+        print(f"| {what} | {name} | {statistics.median(values):.1f} | {spread} | {ratio} |")
 
 
 if __name__ == "__main__":

@@ -4,14 +4,17 @@ import json
 import signal
 import subprocess
 import textwrap
+import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster import PROBE_IMAGE, Cluster, lines_with
 from engines import require_newer_engine
-from stacks import Shop
+from relay import SOCKET, Relay
+from stacks import Shop, responders
 from waiting import DEADLINE, Load, wait
 
 KINDS = "oci"
@@ -414,3 +417,70 @@ def test_no_deploy_starts_a_scheduled_job_and_a_rollback_restores_its_schedule(p
     project.run(f"stack rollback {project.name}")
     assert project.objects("services")[f"{project.name}_backup"]["Spec"]["Labels"]["skep.schedule"] == "@every 1000h"
     assert not project.tasks()
+
+
+def test_a_release_that_crashes_has_had_traffic_only_on_the_canary(project: Project) -> None:
+    def release(name: str, monitor: str) -> None:
+        # Without early probes, no task would be healthy before the test's time limit.
+        project.compose(f"""
+            services:
+              web:
+                image: IMAGE
+                command: [sh, -c, "TASK={name}-$$(hostname) exec python3 -S /probe.py"]
+                ports: ["8070:7000"]
+                healthcheck: {{test: [CMD, busybox, "true"], interval: 1h}}
+                deploy: {{replicas: 4, rollback_config: {{monitor: 500ms}}, update_config: {{monitor: {monitor}}}}}
+        """)
+
+    cluster = project.cluster
+    ask = partial(cluster.client.ask, cluster.manager.address, 8070)
+    release("first", "500ms")
+    project.run("deploy")
+    old = project.tasks()
+
+    release("bad", "1h")
+    deploy, _ = project.start("deploy")
+    try:
+        tasks = 'tasks?filters={"service":["canary_web"]}'
+        wait("a parked task", lambda: any("canary" in task["Status"]["Message"] for task in cluster.api(tasks)))
+        wait("the canary", lambda: ask().task.startswith("bad"), pause=0)
+        [canary] = {task for task in responders(ask) | responders(ask) if task.startswith("bad")}
+        assert len(project.tasks() - old) == 2
+        [victim] = [task for task in cluster.tasks("canary_web", 5) if canary.endswith(task.id)]
+        victim.node.run(f"kill -KILL {victim.proc.name}")
+        assert "rolled back" in deploy.communicate(timeout=DEADLINE)[0]
+    finally:
+        deploy.kill()
+    assert {task.id for task in cluster.tasks("canary_web")} == old
+
+    release("good", "1s")
+    with Load(ask):
+        project.run("deploy")
+    assert all(task.startswith("good") for task in responders(ask))
+
+
+def test_a_deploy_makes_no_more_calls(project: Project) -> None:
+    """The limits are a tenth above the present numbers. With `--detach`, these do not depend on the speed of tasks."""
+    project.write("password", "beeswax")
+    project.compose("""
+        services:
+          web: {image: IMAGE, environment: [ROUND=$ROUND], deploy: *quick}
+          db: {image: IMAGE, volumes: ["data:/data"], secrets: [password], deploy: *quick}
+        volumes: {data: }
+        secrets: {password: {file: password}}
+    """)
+
+    def calls(round_: int, flags: str = "") -> int:
+        project.write(".env", f"ROUND={round_}")
+        with Relay(project.cluster.manager) as relay:
+            start = time.monotonic()
+            project.run(f"--socket {SOCKET} deploy {flags}")
+            # A deploy renews its lock every two seconds.
+            return relay.calls - int(time.monotonic() - start) // 2
+
+    calls(1)
+    changed = calls(2, "--detach")
+    calls(2)
+    unchanged = calls(2, "--detach")
+    print(f"calls of a changed deploy: {changed}; of an unchanged one: {unchanged}")
+    assert changed <= 58 * 1.1 and unchanged <= 17 * 1.1
