@@ -174,7 +174,7 @@ impl<K: Kind> Handle<K> {
         }
     }
 
-    /// Lets the first change try to create the object before it reads it.
+    /// Lets the first change try to create the object with one call. That fails for the first object of a kind.
     #[must_use]
     pub fn expect_absent(self) -> Self {
         Self {
@@ -233,6 +233,7 @@ impl<K: Kind> Handle<K> {
         labels: Labels,
         change: impl FnOnce(&mut K) -> bool,
     ) -> Result<K, Error> {
+        let is_registered = matches!(self.expected, Expected::Absent);
         let old = self.take_stored().await?.map(|it| Record::<K>::of(&it));
         let whole = old.as_ref().map(|old| {
             old.check_writable()
@@ -245,6 +246,9 @@ impl<K: Kind> Handle<K> {
         let written = match old {
             Some(old) => update(&self.client, old.with(&value).map_err(unusable)?, labels).await?,
             None => {
+                if !is_registered {
+                    register::<K>(&self.client).await?;
+                }
                 let mut new = resource::new(self.name.clone(), &value, self.stack.as_deref());
                 new.annotations_mut().labels.extend(labels);
                 create(&self.client, new).await?
@@ -272,32 +276,29 @@ async fn update(
     Ok(reply.into_inner().resource)
 }
 
-/// Creates a resource. The first one of a kind is refused, and needs its extension.
 async fn create(client: &Client, new: Resource) -> Result<Option<Resource>, Status> {
-    let mut control = client.control();
     let request = CreateResourceRequest {
         annotations: new.annotations,
         kind: new.kind,
         payload: new.payload,
     };
-    match control.create_resource(request.clone()).await {
-        Err(status) if status.code() == Code::InvalidArgument => {}
-        reply => return Ok(reply?.into_inner().resource),
-    }
-    let extension = CreateExtensionRequest {
+    let reply = client.control().create_resource(request).await?;
+    Ok(reply.into_inner().resource)
+}
+
+/// Creates the extension that the resources of a kind need, unless it exists.
+async fn register<K: Kind>(client: &Client) -> Result<(), Status> {
+    let request = CreateExtensionRequest {
         annotations: Some(Annotations {
-            name: request.kind.clone(),
+            name: K::NAME.to_owned(),
             ..Default::default()
         }),
         description: String::new(),
     };
-    if let Err(status) = control.create_extension(extension).await
-        && status.code() != Code::AlreadyExists
-    {
-        return Err(status);
+    match client.control().create_extension(request).await {
+        Err(status) if status.code() != Code::AlreadyExists => Err(status),
+        _ => Ok(()),
     }
-    let reply = control.create_resource(request).await?;
-    Ok(reply.into_inner().resource)
 }
 
 /// Removes an object, if it exists.

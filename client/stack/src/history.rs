@@ -272,11 +272,13 @@ impl Recorder {
     pub fn new(client: &Client, state: &State, number: u64) -> Self {
         let name = format!("{}/{number}", state.stack);
         let handle = Handle::new(client, &name, Some(&state.stack));
-        let exists = state.history.iter().any(|it| it.number == number);
-        Self(Mutex::new(if exists {
-            handle
-        } else {
-            handle.expect_absent()
+        let is_next = state
+            .history
+            .last()
+            .is_some_and(|last| last.number < number);
+        Self(Mutex::new(match is_next {
+            true => handle.expect_absent(),
+            false => handle,
         }))
     }
 
