@@ -39,7 +39,6 @@ mod conditions;
 pub(crate) mod container;
 mod descriptors;
 pub mod docker;
-mod early_probe;
 pub(crate) mod entrance;
 pub(crate) mod local;
 pub(crate) mod memory_dir;

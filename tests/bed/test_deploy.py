@@ -420,15 +420,14 @@ def test_no_deploy_starts_a_scheduled_job_and_a_rollback_restores_its_schedule(p
 
 
 def test_a_release_that_crashes_has_had_traffic_only_on_the_canary(project: Project) -> None:
-    def release(name: str, monitor: str) -> None:
-        # Without early probes, no task would be healthy before the test's time limit.
+    def release(name: str, monitor: str, check: str = "nc 127.0.0.1 7000 </dev/null", interval: str = "1s") -> None:
         project.compose(f"""
             services:
               web:
                 image: IMAGE
                 command: [sh, -c, "TASK={name}-$$(hostname) exec python3 -S /probe.py"]
                 ports: ["8070:7000"]
-                healthcheck: {{test: [CMD, busybox, "true"], interval: 1h}}
+                healthcheck: {{test: "busybox {check}", interval: {interval}, start_period: 1m}}
                 deploy: {{replicas: 4, rollback_config: {{monitor: 500ms}}, update_config: {{monitor: {monitor}}}}}
         """)
 
@@ -451,6 +450,11 @@ def test_a_release_that_crashes_has_had_traffic_only_on_the_canary(project: Proj
         assert "rolled back" in deploy.communicate(timeout=DEADLINE)[0]
     finally:
         deploy.kill()
+    assert {task.id for task in cluster.tasks("canary_web")} == old
+
+    # This check passes once.
+    release("brief", "1h", check="mkdir /once", interval="10s")
+    assert "passed an early health check" in project.run("deploy", code=4)
     assert {task.id for task in cluster.tasks("canary_web")} == old
 
     release("good", "1s")

@@ -4,6 +4,7 @@
 
 pub(crate) mod cgroup;
 mod controller;
+mod early_probe;
 pub(crate) mod exec;
 pub(crate) mod handle;
 pub(crate) mod health;

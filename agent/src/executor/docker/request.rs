@@ -32,13 +32,10 @@ pub(super) use self::networks::Attachment;
 use skep_model::{cluster_image, host_access::HostAccess, https::PROXY, task::name};
 
 use crate::{
-    executor::{
-        container::{
-            cdi, environment,
-            files::{self, File},
-            is_isolated, labels,
-        },
-        early_probe,
+    executor::container::{
+        cdi, environment,
+        files::{self, File},
+        is_isolated, labels,
     },
     overlays::{self, Joined},
 };
@@ -48,9 +45,6 @@ pub(super) const GATEWAY_NETWORK: &str = "docker_gwbridge";
 
 /// The default grace period in seconds. It is also the default of Docker.
 const DEFAULT_GRACE: i32 = 10;
-
-/// The interval of early probes in nanoseconds. An engine keeps it for the whole start period.
-const EARLY_INTERVAL: i64 = 500_000_000;
 
 /// A container to create, and everything that must exist before that.
 #[derive(Clone)]
@@ -258,12 +252,6 @@ fn health(
             since: 44,
         });
     }
-    // Only the engine can make its container healthy, so it runs the early probes. An older engine ignores this.
-    let has_early_probes = early_probe::applies_to(task) && nanos(&check.start_period) > Some(0);
-    let early_interval = nanos(&check.interval)
-        .filter(|nanos| *nanos > 0)
-        .map_or(EARLY_INTERVAL, |nanos| nanos.min(EARLY_INTERVAL));
-    let start_interval = start_interval.or(has_early_probes.then_some(early_interval));
     HealthConfig {
         test: some(check.test.clone()),
         interval: nanos(&check.interval),

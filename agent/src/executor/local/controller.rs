@@ -20,18 +20,15 @@ use tokio::{
 };
 
 use super::{
-    Backend, SearchResult, Settings,
+    Backend, SearchResult, Settings, early_probe,
     exec::LocalEntrance,
     handle::ProcessHandle,
     health::{Health, HealthMonitor},
     logs::{self, Collector, Pipes},
-    probe,
 };
 use crate::{
     checkpoint::{CheckpointError, Description, Draft, Held, Saved},
-    executor::{
-        Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, Withdrawal, early_probe,
-    },
+    executor::{Adopted, Controller, Entrance, Exit, Failure, Patience, Rest, Withdrawal},
 };
 
 /// How long a killed process may take to end. It cannot end during a blocked disk access.
@@ -195,14 +192,9 @@ impl<B: Backend> LocalController<B> {
 
     /// Waits until the process is healthy. Returns `false` if it has ended before that.
     async fn until_healthy(&mut self) -> Result<bool, Failure> {
-        let mut passed_early = Box::pin(self.early_probes());
+        let early = self.pid.filter(|_| self.has_early_probes);
         loop {
-            let health = tokio::select! {
-                biased;
-                health = self.next_check() => health?,
-                () = &mut passed_early => self.health.as_mut().map(HealthMonitor::pass),
-            };
-            match health {
+            match self.next_check(early).await? {
                 None => return Ok(false),
                 Some(Health::Healthy) => return Ok(true),
                 Some(Health::Unknown) => {}
@@ -217,31 +209,9 @@ impl<B: Backend> LocalController<B> {
         }
     }
 
-    /// Returns a future that completes when an early probe has passed. Without such probes, it never does.
-    fn early_probes(&self) -> impl Future<Output = ()> + use<B> {
-        let check = self.settings.health_check.clone();
-        let wanted = self.pid.zip(check).zip(self.spec.clone().ok());
-        let (wanted, backend) = (
-            wanted.filter(|_| self.has_early_probes),
-            self.backend.clone(),
-        );
-        async move {
-            let Some(((pid, check), spec)) = wanted else {
-                return std::future::pending().await;
-            };
-            let probe = move || {
-                let (backend, spec, command) =
-                    (backend.clone(), spec.clone(), check.command.clone());
-                let result = probe::run(check.timeout, move || backend.probe(&spec, command));
-                async { result.await.is_ok() }
-            };
-            early_probe::until_passed(pid, probe).await;
-        }
-    }
-
     /// Runs the next health check. Returns `None` if the process ends before that. A task without a health check is
-    /// healthy at once.
-    async fn next_check(&mut self) -> Result<Option<Health>, Failure> {
+    /// healthy at once. `early` is as in [`HealthMonitor::next`].
+    async fn next_check(&mut self, early: Option<Pid>) -> Result<Option<Health>, Failure> {
         let (Stage::Running(running), Some(monitor), Ok(spec)) =
             (&self.stage, &mut self.health, &self.spec)
         else {
@@ -252,7 +222,7 @@ impl<B: Backend> LocalController<B> {
         tokio::select! {
             biased;
             ended = running.ended() => ended.map(|()| None),
-            health = monitor.next(&self.rest, start) => Ok(Some(health)),
+            health = monitor.next(&self.rest, early, start) => Ok(Some(health)),
         }
     }
 
@@ -275,7 +245,7 @@ impl<B: Backend> LocalController<B> {
         }
         match &self.stage {
             Stage::Running(_) if self.health.is_some() => {
-                while let Some(health) = self.next_check().await? {
+                while let Some(health) = self.next_check(None).await? {
                     if let Health::Unhealthy(why) = health {
                         return Err(self.end_unhealthy(why).await);
                     }

@@ -2,10 +2,12 @@
 
 use std::time::SystemTime;
 
+use rustix::process::Pid;
 use skep_model::reason::Notice;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
+    early_probe,
     health_check::HealthCheck,
     probe::{self, Probe},
 };
@@ -29,8 +31,16 @@ pub(crate) struct HealthMonitor {
     start: Instant,
     /// The end of the last check.
     last: Instant,
-    healthy_once: bool,
+    passed: Passed,
     failures: u32,
+}
+
+/// The kind of check that a task has passed so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Passed {
+    None,
+    Early,
+    Regular,
 }
 
 impl HealthMonitor {
@@ -40,30 +50,44 @@ impl HealthMonitor {
             check,
             start: now,
             last: now,
-            healthy_once: false,
+            passed: Passed::None,
             failures: 0,
         }
     }
 
     fn is_starting(&self, now: Instant) -> bool {
-        !self.healthy_once && now < self.start + self.check.start_period
+        self.passed != Passed::Regular && now < self.start + self.check.start_period
     }
 
     /// Waits until the next check is due and runs it. `start` starts its command on a thread that may block. Dropping
-    /// this future ends the check.
+    /// this future ends the check. With the task's process in `early`, an [early probe](early_probe) can pass before.
     pub(crate) async fn next(
         &mut self,
         rest: &Rest,
-        start: impl FnOnce(Vec<String>) -> Result<Probe, String> + Send + 'static,
+        early: Option<Pid>,
+        start: impl FnOnce(Vec<String>) -> Result<Probe, String> + Clone + Send + Sync + 'static,
     ) -> Health {
         let pause = if self.is_starting(self.last) {
             self.check.start_interval.min(self.check.interval)
         } else {
             self.check.interval
         };
-        sleep_until(self.last + pause).await;
-        let (command, began) = (self.check.command.clone(), SystemTime::now());
-        let result = probe::run(self.check.timeout, move || start(command)).await;
+        let (due, check) = (self.last + pause, &self.check);
+        let run = || {
+            let (start, command) = (start.clone(), check.command.clone());
+            probe::run(check.timeout, move || start(command))
+        };
+        if let Some(process) = early.filter(|_| self.passed == Passed::None) {
+            sleep_until(self.last + pause.saturating_sub(early_probe::LEAD)).await;
+            let passed = early_probe::until_passed(process, || async { run().await.is_ok() });
+            if timeout_at(due, Box::pin(passed)).await.is_ok() {
+                self.passed = Passed::Early;
+                return Health::Healthy;
+            }
+        }
+        sleep_until(due).await;
+        let began = SystemTime::now();
+        let result = run().await;
         self.last = Instant::now();
         if result.is_err() && rest.since(began) {
             return Health::Unknown;
@@ -71,16 +95,18 @@ impl HealthMonitor {
         self.judge(self.last, result)
     }
 
-    /// Records that a check has passed.
-    pub(crate) fn pass(&mut self) -> Health {
-        self.healthy_once = true;
-        self.failures = 0;
-        Health::Healthy
-    }
-
     fn judge(&mut self, now: Instant, result: Result<(), String>) -> Health {
         match result {
-            Ok(()) => self.pass(),
+            Ok(()) => {
+                self.passed = Passed::Regular;
+                self.failures = 0;
+                Health::Healthy
+            }
+            // The task has traffic, and its old one must not stop.
+            Err(why) if self.passed == Passed::Early => Health::Unhealthy(format!(
+                "unhealthy: it passed an early health check and failed the next regular one ({why}); \
+                 if it does that during a good start, set start_interval"
+            )),
             Err(_) if self.is_starting(now) => Health::Unknown,
             Err(why) => {
                 self.failures += 1;
@@ -134,16 +160,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_check_that_fails_while_the_task_is_frozen_does_not_count() {
         let mut monitor = monitor(1);
-        monitor.healthy_once = true;
+        monitor.passed = Passed::Regular;
         let fails = |_| Err("the container is paused".to_owned());
         assert_eq!(
-            monitor.next(&Rest::new(|_| true), fails).await,
+            monitor.next(&Rest::new(|_| true), None, fails).await,
             Health::Unknown
         );
         assert!(matches!(
-            monitor.next(&Rest::default(), fails).await,
+            monitor.next(&Rest::default(), None, fails).await,
             Health::Unhealthy(_)
         ));
+    }
+
+    #[tokio::test]
+    async fn the_next_regular_check_must_confirm_an_early_success() {
+        for is_confirmed in [false, true] {
+            let mut monitor = monitor(3);
+            let now = monitor.start + Duration::from_secs(1);
+            monitor.passed = Passed::Early;
+            if is_confirmed {
+                assert_eq!(monitor.judge(now, Ok(())), Health::Healthy);
+            }
+            let health = monitor.judge(now, Err("no".to_owned()));
+            assert_eq!(health == Health::Unknown, is_confirmed, "{health:?}");
+        }
     }
 
     #[tokio::test]

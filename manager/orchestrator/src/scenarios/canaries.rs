@@ -116,6 +116,29 @@ fn a_successor_of_a_lost_canary_has_traffic_for_a_whole_monitor_period() {
 }
 
 #[test]
+fn only_a_task_beside_an_old_one_with_the_usual_monitor_period_is_probed_early() {
+    let marked = |world: &World| {
+        let tasks = world.tasks().into_iter().filter(|task| is_live(task));
+        tasks.filter(|task| task.annotations.is_some()).count()
+    };
+    for (seconds, expected) in [(5, 2), (4, 0)] {
+        let mut world = cluster(2, FailureAction::Rollback);
+        world.update_service(|service| {
+            let config = service.spec_mut().update.get_or_insert_default();
+            config.monitor = Some(skep_proto::Duration { seconds, nanos: 0 });
+        });
+        world.set_image("v2");
+        world.rest();
+        assert_eq!(marked(&world), expected);
+        for task in world.running() {
+            world.report(&task.id, TaskState::Failed).unwrap();
+        }
+        world.rest();
+        assert_eq!(marked(&world), 0, "a restart has no old task beside it");
+    }
+}
+
+#[test]
 fn a_newer_update_discards_the_parked_tasks() {
     let mut world = cluster(4, FailureAction::Rollback);
     world.set_image("v2");

@@ -10,7 +10,11 @@ use skep_model::{
 use skep_proto::v1::{Node, Service, TaskState, TaskStatus, update_status::UpdateState};
 use skep_store::Task;
 
-use super::{context::Context, progress::Progress, slots::Slot};
+use super::{
+    context::{Context, DEFAULT_MONITOR},
+    progress::Progress,
+    slots::Slot,
+};
 use crate::{
     facts::{desire, is_invalid, is_rollback, state},
     reconciler::Plan,
@@ -80,6 +84,17 @@ pub(super) fn batch(context: &Context<'_>, slots: usize) -> Option<usize> {
 pub(super) fn nodes_have_room(context: &Context<'_>) -> bool {
     let mut nodes = context.snapshot.all::<Node>();
     nodes.all(|node| is_invalid(Some(node)) || CANARIES.is_on(node) && has_headroom(node))
+}
+
+/// Asks the node of a new task to probe it early. The regular check that confirms such a probe comes up to two seconds
+/// later, so the old task must serve for longer than that.
+pub(super) fn ask_for_early_probes(context: &Context<'_>, slot: &Slot<'_>, task: &mut Task) {
+    if slot.is_running() && context.update_monitor() >= DEFAULT_MONITOR {
+        let annotations = task.annotations_mut();
+        annotations
+            .labels
+            .insert(CANARY.name.to_owned(), "true".to_owned());
+    }
 }
 
 /// Releases or stops the parked task of a slot, if that is due. Returns whether it was.

@@ -235,7 +235,10 @@ impl<'a, 'b> Update<'a, 'b> {
                 && gate.is_none_or(|gate| gate.admits(slot, Cause::Update))
             {
                 room -= usize::from(doubles);
-                let task = new_task(context, &slot.id, TaskState::Running);
+                let mut task = new_task(context, &slot.id, TaskState::Running);
+                if self.batch(context).is_some() {
+                    canary::ask_for_early_probes(context, slot, &mut task);
+                }
                 exchange::begin(context, slot, task, plan);
             }
         }

@@ -2,7 +2,7 @@
 
 use skep_model::task::slot_name;
 
-use super::{context::Context, slots::Slot};
+use super::{canary::is_parked, context::Context, slots::Slot};
 use crate::{slot_id::SlotId, time::Time};
 
 /// Something that an update or a task waits for.
@@ -27,6 +27,9 @@ impl Wait {
 pub(super) fn start_of(context: &Context<'_>, slot: &Slot<'_>) -> String {
     let name = name(context, slot);
     let newest = slot.tasks.last();
+    if newest.is_some_and(|task| is_parked(task)) {
+        return "the canary to pass the monitor period".to_owned();
+    }
     match newest.map_or("", |task| task.status().err.as_str()) {
         "" => format!("the new task of {name} to start"),
         reason => format!("the new task of {name} to start ({reason})"),

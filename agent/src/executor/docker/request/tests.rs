@@ -290,21 +290,6 @@ fn a_health_check_is_in_nanoseconds_and_needs_a_new_engine() {
 }
 
 #[test]
-fn the_engine_runs_the_early_probes_of_a_deploy_in_the_start_period() {
-    for (seconds, expected) in [(0, None), (30, Some(EARLY_INTERVAL))] {
-        let request = converted(|_, spec| {
-            let label = skep_model::labels::COMPOSE.name.to_owned();
-            spec.labels.insert(label, "true".to_owned());
-            spec.healthcheck.get_or_insert_default().start_period =
-                Some(skep_proto::Duration { seconds, nanos: 0 });
-        });
-        let check = request.body.healthcheck.clone().unwrap();
-        assert_eq!(check.start_interval, expected);
-        assert!(request.check(&api(41)).is_ok());
-    }
-}
-
-#[test]
 fn the_https_proxy_runs_on_an_engine_without_start_intervals() {
     let request = converted(|task, spec| {
         task.service_annotations_mut().name = PROXY.to_owned();
