@@ -75,7 +75,8 @@ def changed_lines(user: User, server: Bare, rounds: int) -> Results:
 def round_trips(server: Bare, rounds: int) -> Results:
     """Divides the time that a distance adds to a deploy by the time of one round trip. The connection is open already."""
     server.run(f"cp -r '{SHOP}' /var/lib/far")
-    server.run("swarmctl node update --label-add shop=data node1; echo beeswax | swarmctl secret create shop_db_password -")
+    server.run("swarmctl node update --label-add shop=data node1")
+    server.run("echo beeswax | swarmctl secret create shop_db_password -")
     command = f"cd /var/lib/far; REGISTRY={REGISTRY}/ swarmctl --socket {SOCKET} deploy --name shop -f compose.yaml"
     with Relay(server) as relay:
 
