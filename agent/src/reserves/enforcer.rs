@@ -10,10 +10,7 @@ use std::{
 
 use skep_host::space::Room;
 use skep_images::Store;
-use skep_model::{
-    labels::Labels,
-    reserve::{NO_HEADROOM, Shortage},
-};
+use skep_model::{executor::NO_HEADROOM, labels::Labels, reserve::Shortage};
 use skep_proto::v1::{Task, TaskState};
 use tokio::{
     sync::watch,

@@ -18,6 +18,9 @@ pub const DISK_LOW: &str = "skep.disk-low";
 /// The engine label with the limit of file descriptors, while `swarmd` uses most of them.
 pub const FEW_DESCRIPTORS: &str = "skep.few-descriptors";
 
+/// The engine label of a node whose memory does not suffice to run its stateless tasks twice.
+pub const NO_HEADROOM: &str = "skep.no-headroom";
+
 /// The start of the engine labels that name volumes with data which tasks no longer see. Each has the directory.
 pub const HIDDEN_VOLUME: &str = "skep.hidden-volume.";
 

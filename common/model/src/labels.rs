@@ -36,7 +36,6 @@ use crate::{
     constraint::Subject,
     disk_fault, executor, features, machine, overlay,
     placement::{self, Rule, Strategy, Target},
-    reserve,
     service::container,
 };
 
@@ -309,7 +308,7 @@ pub const REPORTED: [(&str, &str); 23] = [
         "with `memory`, `processes` or `disk`: the service that uses it up",
     ),
     (
-        reserve::NO_HEADROOM,
+        executor::NO_HEADROOM,
         "`true` while its memory does not suffice to run its stateless tasks twice",
     ),
     (

@@ -2,7 +2,7 @@
 
 use skep_proto::v1::{Cluster, Node};
 
-use crate::{features::RESERVES, labels::RESERVE, node::label};
+use crate::{executor::NO_HEADROOM, features::RESERVES, labels::RESERVE, node::label};
 
 const MIB: u64 = 1 << 20;
 
@@ -36,9 +36,6 @@ pub fn withheld_memory(node: &Node, cluster: Option<&Cluster>) -> i64 {
         .map_or(0, |resources| resources.memory_bytes);
     memory(total.max(0).unsigned_abs()).cast_signed()
 }
-
-/// The engine label of a node without [headroom](has_headroom).
-pub const NO_HEADROOM: &str = "skep.no-headroom";
 
 /// Whether the memory of a node suffices to run all its stateless tasks twice, and has done so in the last minutes.
 pub fn has_headroom(node: &Node) -> bool {

@@ -7,8 +7,7 @@ use skep_proto::v1::{TaskState, task_spec::Runtime};
 use skep_store::Task;
 
 use crate::{
-    canary::is_parked,
-    facts::{state, status_at},
+    facts::{is_parked, state, status_at},
     time::Time,
 };
 

@@ -175,7 +175,7 @@ fn converge(replicas: u64, hurried: bool, history: i64, ops: &[Op]) -> Result<()
     prop_assert_eq!(slots.len(), running.len(), "one task per slot");
     let held = |task: &std::sync::Arc<skep_store::Task>| task.desired_state() == TaskState::Ready;
     prop_assert!(!world.tasks().iter().any(held), "no task stays in READY");
-    let is_parked = |task: &std::sync::Arc<skep_store::Task>| crate::canary::is_parked(task);
+    let is_parked = |task: &std::sync::Arc<skep_store::Task>| crate::facts::is_parked(task);
     let parked = world.tasks().into_iter().filter(is_parked);
     prop_assert_eq!(parked.filter(|task| crate::facts::is_live(task)).count(), 0);
     match world.update_state() {

@@ -71,6 +71,14 @@ pub(super) fn is_of_update(service: &Service, task: &Task) -> bool {
         && !(is_rollback(service) && Some(created_at(task)) < started)
 }
 
+/// The status message of a [parked](crate::canary) task.
+pub(super) const PARKED: &str = "started; gets traffic when the canary has passed";
+
+/// Whether a task runs on its node, and waits for its release.
+pub(super) fn is_parked(task: &Task) -> bool {
+    state(task) == TaskState::Starting && task.status().message == PARKED
+}
+
 /// Whether a node may still be running the task: it was assigned and has not ended.
 pub(super) fn is_on_node(task: &Task) -> bool {
     (TaskState::Assigned..=TaskState::Running).contains(&state(task))

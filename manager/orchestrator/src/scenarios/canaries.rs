@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_model::{features, reserve::NO_HEADROOM};
+use skep_model::{executor::NO_HEADROOM, features};
 use skep_proto::v1::{
     ResourceRequirements, Resources, TaskState, UpdateConfig,
     update_config::{FailureAction, UpdateOrder},
@@ -11,8 +11,7 @@ use skep_proto::v1::{
 
 use super::{SECOND, health::report, images, world};
 use crate::{
-    canary::is_parked,
-    facts::is_live,
+    facts::{is_live, is_parked},
     world::{World, image},
 };
 

@@ -16,12 +16,10 @@ use super::{
     slots::Slot,
 };
 use crate::{
-    facts::{desire, is_invalid, is_rollback, state},
+    facts::{PARKED, desire, is_invalid, is_parked, is_rollback, state},
     reconciler::Plan,
 };
 
-/// The status message of a parked task.
-const PARKED: &str = "started; gets traffic when the canary has passed";
 /// The status message with which nodes report a running task.
 const STARTED: &str = "started";
 
@@ -60,11 +58,6 @@ pub fn park<'a>(
             PARKED.clone_into(&mut reported.message);
         }
     }
-}
-
-/// Whether a task runs on its node, and waits for its release.
-pub(crate) fn is_parked(task: &Task) -> bool {
-    state(task) == TaskState::Starting && task.status().message == PARKED
 }
 
 /// Returns the size of the batches of an update over this many slots. `None` if it is no canary update.

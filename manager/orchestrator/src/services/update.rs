@@ -35,7 +35,7 @@ use super::{
     slots::Slot,
     wait::{self, Wait},
 };
-use crate::{reconciler::Plan, slot_id::SlotId, time::Time};
+use crate::{facts::is_parked, reconciler::Plan, slot_id::SlotId, time::Time};
 
 /// The largest number of tasks that an explanation names.
 const MAX_LISTED: usize = 5;
@@ -282,7 +282,7 @@ impl<'a, 'b> Update<'a, 'b> {
             let name = wait::name(context, slot);
             match *progress {
                 Progress::Unconcerned | Progress::Outdated => None,
-                Progress::InFlight if slot.live().any(|task| canary::is_parked(task)) => None,
+                Progress::InFlight if slot.live().any(|task| is_parked(task)) => None,
                 Progress::InFlight => Some(Wait::new(wait::start_of(context, slot), None)),
                 Progress::Settled {
                     up_since: None,

@@ -2,8 +2,8 @@
 
 use skep_model::task::slot_name;
 
-use super::{canary::is_parked, context::Context, slots::Slot};
-use crate::{slot_id::SlotId, time::Time};
+use super::{context::Context, slots::Slot};
+use crate::{facts::is_parked, slot_id::SlotId, time::Time};
 
 /// Something that an update or a task waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
