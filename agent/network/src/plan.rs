@@ -189,7 +189,10 @@ impl Plan {
                 gone.extend(own.map(|backend| backend.0));
             }
         }
-        for (id, address) in leaving.into_iter().filter(|it| gone.contains(&it.1)) {
+        for (id, address) in leaving
+            .into_iter()
+            .filter(|(_, address)| gone.contains(address))
+        {
             keys.insert(Key::Endpoint(id.clone()));
             self.withdrawn.insert(id.clone(), address);
         }

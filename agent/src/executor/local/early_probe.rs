@@ -13,9 +13,10 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 /// The time before a regular check in which early probes run.
 pub(super) const LEAD: Duration = Duration::from_secs(2);
-/// The pause between two looks at the sockets of a task, and that between two probes.
-const LOOK: Duration = Duration::from_millis(50);
-const PAUSE: Duration = Duration::from_millis(200);
+/// The interval at which the node polls the sockets of a task.
+const SOCKET_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two early probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether the leader has asked for early probes of a task, and no `start_interval` says when to probe it.
 pub(super) fn applies_to(task: &Task) -> bool {
@@ -30,19 +31,19 @@ pub(super) fn applies_to(task: &Task) -> bool {
 /// a check that says nothing about readiness could pass.
 pub(super) async fn until_passed<F: Future<Output = bool>>(process: Pid, probe: impl Fn() -> F) {
     while !is_listening(process).await {
-        sleep(LOOK).await;
+        sleep(SOCKET_POLL_INTERVAL).await;
     }
     while !probe().await {
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
 async fn is_listening(process: Pid) -> bool {
-    let look = move || {
+    let read_sockets = move || {
         skep_network::listeners_of(process.as_raw_pid(), Protocol::Tcp)
             .is_ok_and(|mut sockets| sockets.any(|socket| !socket.ip().is_loopback()))
     };
-    spawn_blocking(look).await.unwrap_or(false)
+    spawn_blocking(read_sockets).await.unwrap_or(false)
 }
 
 #[cfg(test)]

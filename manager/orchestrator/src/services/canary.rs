@@ -23,7 +23,7 @@ use crate::{
 /// The status message with which nodes report a running task.
 const STARTED: &str = "started";
 
-/// What a canary update does with its parked tasks.
+/// The phase of a canary update. It decides whether the orchestrator releases a parked task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No new task gets traffic yet, so the next parked one becomes the canary.

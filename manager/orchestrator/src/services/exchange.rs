@@ -24,7 +24,7 @@ use crate::{
 pub(super) struct Allowance<'a> {
     /// Whether old tasks stay until the new ones have passed the monitor period.
     pub is_on_trial: bool,
-    /// What happens to a parked task.
+    /// Decides whether the orchestrator releases a parked task.
     pub phase: Phase,
     /// The number of slots that may still lose their running task before the next one runs.
     pub stops: usize,

@@ -366,7 +366,7 @@ impl<'a, 'b> Update<'a, 'b> {
         if config.failure_action() == FailureAction::Continue {
             return None;
         }
-        let progress = self.progress.iter().map(|it| it.1);
+        let progress = self.progress.iter().map(|(_, progress)| *progress);
         let failures = progress::failures(context, self.width(context), progress);
         let last = failures.first()?;
         if failures.len() as f32 / self.concerned() as f32 <= config.max_failure_ratio {
