@@ -21,6 +21,12 @@ impl Snapshot {
         &self.tables
     }
 
+    /// Moves to a later index, and returns the tables for its changes. Clones of the snapshot stay as they are.
+    pub(crate) fn advance(&mut self, index: u64) -> &mut Tables {
+        self.index = index;
+        Arc::make_mut(&mut self.tables)
+    }
+
     /// Returns the index of the last log entry that this snapshot contains.
     pub fn index(&self) -> u64 {
         self.index

@@ -2,15 +2,14 @@
 
 use std::{collections::VecDeque, fmt, mem, sync::Arc};
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use skep_proto::Timestamp;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::{
-    Change, Commit, Entry, Error, Image, MAX_PROPOSAL_BYTES, Route, Snapshot, Subscription, Tx,
-    image,
+    Action, Change, Commit, Entry, Error, Image, MAX_PROPOSAL_BYTES, Route, Snapshot, Subscription,
+    Tx, image,
     metrics::COUNTERS,
     object::table::Tables,
     watch::{self, Watchers},
@@ -44,7 +43,9 @@ pub struct Store {
 }
 
 struct Inner {
-    published: ArcSwap<Snapshot>,
+    /// The committed tables. Entries change them in place, so only those tree nodes are copied that a reader still
+    /// holds. Written only while `watchers` is locked.
+    published: Arc<RwLock<Snapshot>>,
     /// Locked while entries are applied, and while leadership changes. Always locked before `leading` and `watchers`.
     applying: Mutex<()>,
     /// `Some` while this manager leads.
@@ -135,21 +136,23 @@ impl Store {
     /// Creates an empty store that does not lead. `clock` provides the `created_at` and
     /// `updated_at` times of objects.
     pub fn new(clock: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
+        let watchers = Watchers::default();
         Self {
             inner: Arc::new(Inner {
-                published: ArcSwap::default(),
+                published: watchers.published.clone(),
                 applying: Mutex::default(),
                 leading: Mutex::new(None),
-                watchers: Arc::default(),
+                watchers: Arc::new(Mutex::new(watchers)),
                 slots: Arc::new(Semaphore::new(MAX_PENDING)),
                 clock: Box::new(clock),
             }),
         }
     }
 
-    /// Returns an immutable view of the committed objects. O(1), takes no lock.
+    /// Returns an immutable view of the committed objects. O(1). It waits only while [`Self::apply`] inserts the objects
+    /// of one batch.
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot::clone(&self.inner.published.load())
+        self.inner.published.read().clone()
     }
 
     /// Returns the current snapshot, and a subscription to the later commits that match one of
@@ -257,29 +260,16 @@ impl Store {
         let _applying = self.inner.applying.lock();
         let entries = entries.iter().filter(|entry| !entry.data.is_empty());
         let mut own = Own::take(&mut self.inner.leading.lock(), entries.clone());
-        // The old tables are freed at the end, without a lock that transactions need.
-        let old = self.snapshot();
-        let is_applied = own.tables.is_some();
-        let mut tables = own.tables.take().unwrap_or_else(|| old.tables().clone());
-        let mut transactions = own.changes.iter_mut().map(mem::take);
-        let (mut changes, mut ends) = (Vec::new(), Vec::new());
-        for entry in entries {
-            let tables = Arc::make_mut(&mut tables);
-            let new = match transactions.next() {
-                Some(own) if is_applied => own,
-                Some(own) => {
-                    own.iter().for_each(|change| change.apply(tables));
-                    own
-                }
-                None => wire::replay(entry.index, &entry.data, tables)?,
+        let mut own_changes = own.changes.iter_mut().map(mem::take);
+        let decoded = entries.map(|entry| {
+            let transaction = match own_changes.next() {
+                Some(changes) => Transaction::Own(changes),
+                None => Transaction::Foreign(entry.actions()?),
             };
-            if !new.is_empty() {
-                changes.extend(new);
-                ends.push((entry.index, changes.len()));
-            }
-        }
-        let snapshot = Snapshot::new(last.index, tables);
-        self.publish(&mut self.inner.watchers.lock(), snapshot, changes, ends);
+            Ok((entry.index, transaction))
+        });
+        let transactions = decoded.collect::<Result<_, Error>>()?;
+        self.publish(last.index, own.tables.take(), transactions);
         // Only now: a caller that finds no pending transaction must find the result of the last one in the snapshot.
         own.finish(&self.inner.leading);
         Ok(())
@@ -295,26 +285,57 @@ impl Store {
         let changes = if watchers.is_empty() {
             Vec::new()
         } else {
-            image::difference(self.inner.published.load().tables(), snapshot.tables())
+            image::difference(self.snapshot().tables(), snapshot.tables())
         };
         let ends = vec![(index, changes.len())];
-        self.publish(&mut watchers, snapshot, changes, ends);
+        let _freed_without_the_lock =
+            mem::replace(&mut *self.inner.published.write(), snapshot.clone());
+        watchers.publish(Commit::new(snapshot, changes, ends));
     }
 
+    /// Applies the transactions of the entries up to `index`, and notifies the subscribers. If there are `applied`
+    /// tables, those contain the transactions already.
     fn publish(
         &self,
-        watchers: &mut Watchers,
-        snapshot: Snapshot,
-        changes: Vec<Change>,
-        ends: Vec<(u64, usize)>,
+        index: u64,
+        applied: Option<Arc<Tables>>,
+        transactions: Vec<(u64, Transaction)>,
     ) {
-        self.inner.published.store(Arc::new(snapshot.clone()));
-        if changes.is_empty() {
-            watchers.advance(snapshot);
-        } else {
-            watchers.publish(Commit::new(snapshot, changes, ends));
+        let (mut changes, mut ends) = (Vec::new(), Vec::with_capacity(transactions.len()));
+        let mut watchers = self.inner.watchers.lock();
+        let mut published = self.inner.published.write();
+        let replaced =
+            applied.map(|tables| mem::replace(&mut *published, Snapshot::new(index, tables)));
+        let tables = published.advance(index);
+        for (index, transaction) in transactions {
+            let before = changes.len();
+            match transaction {
+                Transaction::Own(own) if replaced.is_some() => changes.extend(own),
+                Transaction::Own(own) => {
+                    changes.extend(own.into_iter().inspect(|it| it.apply(tables)))
+                }
+                Transaction::Foreign(actions) => {
+                    changes.extend(actions.into_iter().filter_map(|it| it.replay(tables)))
+                }
+            }
+            if changes.len() > before {
+                ends.push((index, changes.len()));
+            }
         }
+        let snapshot = published.clone();
+        drop(published);
+        watchers.publish(Commit::new(snapshot, changes, ends));
+        // The replaced tables are freed without a lock.
+        drop(watchers);
     }
+}
+
+/// The content of a committed entry.
+enum Transaction {
+    /// This manager has proposed it, and has kept its changes.
+    Own(Vec<Change>),
+    /// It was decoded from the log.
+    Foreign(Vec<Action>),
 }
 
 /// The first entries of a batch, as far as they are pending transactions of this manager.

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::{AnyObject, Change, Kind, Snapshot, text::Text};
@@ -131,7 +131,7 @@ struct QueueState {
 /// All subscriptions by route, and the latest published snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
-    latest: Snapshot,
+    pub(crate) published: Arc<RwLock<Snapshot>>,
     last_number: u64,
     all: Queues,
     kinds: HashMap<Kind, Queues>,
@@ -154,9 +154,11 @@ impl Watchers {
             && self.services.is_empty()
     }
 
-    /// Makes `commit` the latest one and adds it to the queues of the matching subscriptions.
+    /// Adds `commit` to the queues of the matching subscriptions. One without changes is no event.
     pub(crate) fn publish(&mut self, commit: Commit) {
-        self.latest = commit.snapshot.clone();
+        if commit.changes.is_empty() {
+            return;
+        }
         let commit = Arc::new(commit);
         let mut visits = deliver(Some(&self.all), &commit);
         let mut last_kind = None;
@@ -182,11 +184,6 @@ impl Watchers {
 
     #[cfg(not(test))]
     fn count(&mut self, _visits: usize) {}
-
-    /// Makes `snapshot` the latest one without an event, because nothing was changed.
-    pub(crate) fn advance(&mut self, snapshot: Snapshot) {
-        self.latest = snapshot;
-    }
 
     fn join(&mut self, route: &Route, number: u64, queue: &Arc<Queue>) {
         let queues = match route {
@@ -295,8 +292,9 @@ pub(crate) fn subscribe(
     for route in &routes {
         locked.join(route, number, &queue);
     }
+    let snapshot = locked.published.read().clone();
     (
-        locked.latest.clone(),
+        snapshot,
         Subscription {
             number,
             queue,
@@ -326,7 +324,7 @@ impl Subscription {
             // taken and before the queue accepts commits again.
             let watchers = self.watchers.lock();
             self.queue.state.lock().lagged = false;
-            return Some(Event::Lagged(watchers.latest.clone()));
+            return Some(Event::Lagged(watchers.published.read().clone()));
         }
         if state.commits.is_empty() {
             return None;

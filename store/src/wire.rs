@@ -72,26 +72,6 @@ pub(crate) fn request_id(mut data: &[u8]) -> u64 {
     }
 }
 
-/// Applies the actions of a committed entry to `tables` and returns the changes.
-///
-/// The objects keep the versions and times that the leader gave them. Removing an object that does
-/// not exist changes nothing: the leader has checked the entry, and a restored snapshot may contain
-/// it already.
-pub(crate) fn replay(index: u64, data: &[u8], tables: &mut Tables) -> Result<Vec<Change>, Error> {
-    let actions = actions(index, data)?;
-    let mut changes = Vec::with_capacity(actions.len());
-    for action in actions {
-        let change = match action {
-            Action::Create(object) | Action::Update(object) => {
-                Some(with_object!(object, object => put(tables, object)))
-            }
-            Action::Remove(object) => with_object!(object, object => take(tables, &object)),
-        };
-        changes.extend(change);
-    }
-    Ok(changes)
-}
-
 /// One change of one object as the log contains it: without the previous state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -101,6 +81,22 @@ pub enum Action {
     Update(AnyObject),
     /// The object was removed. This is its last state.
     Remove(AnyObject),
+}
+
+impl Action {
+    /// Applies the action of a committed entry to `tables` and returns the change.
+    ///
+    /// The object keeps the version and times that the leader gave it. Removing an object that does
+    /// not exist changes nothing: the leader has checked the entry, and a restored snapshot may contain
+    /// it already.
+    pub(crate) fn replay(self, tables: &mut Tables) -> Option<Change> {
+        match self {
+            Self::Create(object) | Self::Update(object) => {
+                Some(with_object!(object, object => put(tables, object)))
+            }
+            Self::Remove(object) => with_object!(object, object => take(tables, &object)),
+        }
+    }
 }
 
 /// Decodes the actions of the committed entry at `index`.
