@@ -12,7 +12,7 @@ use prost::{DecodeError, encoding};
 use skep_proto::{unknown_field, v1::StoreSnapshot};
 
 use crate::{
-    Change, Error, Object, Snapshot, fields,
+    Change, Error, Kind, Object, Snapshot, fields,
     object::table::{Part, Table, Tables},
 };
 
@@ -79,10 +79,16 @@ macro_rules! image {
         }
 
         impl Snapshot {
+            /// Keeps the objects of these kinds for a later [`Self::changes_since`]. O(1).
+            pub fn baseline(&self, kinds: &'static [Kind]) -> Baseline {
+                let tables = Tables { $($table: self.tables().$table.baseline(kinds),)* };
+                Baseline { kinds, tables: Box::new(tables) }
+            }
+
             /// Converts the tables to a wire message.
             pub fn to_wire(&self) -> StoreSnapshot {
                 StoreSnapshot {
-                    $($table: self.tables().$table.objects().values()
+                    $($table: self.tables().$table.all()
                         .map(|object| object.to_wire()).collect(),)*
                 }
             }
@@ -90,7 +96,7 @@ macro_rules! image {
             /// Returns the length in bytes of the serialised `StoreSnapshot`.
             pub fn encoded_len(&self) -> usize {
                 let mut len = 0;
-                $(for object in self.tables().$table.objects().values() {
+                $(for object in self.tables().$table.all() {
                     len += encoding::message::encoded_len($tag, &**object);
                 })*
                 len
@@ -100,7 +106,7 @@ macro_rules! image {
             /// is in memory at a time. The length is always [`Self::encoded_len`].
             pub fn write_to(&self, out: &mut impl Write) -> io::Result<()> {
                 let mut piece = Vec::with_capacity(PIECE_BYTES);
-                $(for object in self.tables().$table.objects().values() {
+                $(for object in self.tables().$table.all() {
                     encoding::message::encode($tag, &**object, &mut piece);
                     if piece.len() >= PIECE_BYTES {
                         out.write_all(&piece)?;
@@ -134,10 +140,18 @@ image!(
     volumes = 10
 );
 
+/// The objects of some kinds in an earlier snapshot. Keeping a whole snapshot costs more: the store would have to copy
+/// the tree nodes of all other tables and of the indexes before it changes them.
+#[derive(Debug)]
+pub struct Baseline {
+    kinds: &'static [Kind],
+    tables: Box<Tables>,
+}
+
 impl Snapshot {
-    /// Returns one change for each object that differs from `earlier`. The parts that both share are not read.
-    pub fn changes_since(&self, earlier: &Self) -> Vec<Change> {
-        difference(earlier.tables(), self.tables())
+    /// Returns one change for each object of the baseline's kinds that differs. The parts that both share are not read.
+    pub fn changes_since(&self, earlier: &Baseline) -> Vec<Change> {
+        difference(&earlier.tables, &self.baseline(earlier.kinds).tables)
     }
 }
 
@@ -191,11 +205,11 @@ fn decode_part<T: Object>(objects: &[&[u8]]) -> Result<(Part<T>, bool), DecodeEr
 fn compare<T: Object>(old: &Table<T>, new: &Table<T>, changes: &mut Vec<Change>) {
     use imbl::ordmap::DiffItem;
     changes.extend(old.objects().diff(new.objects()).map(|item| match item {
-        DiffItem::Add(_, object) => Change::Create(object.clone().wrap()),
+        DiffItem::Add(_, object) => Change::Create(object.0.clone().wrap()),
         DiffItem::Update { old, new } => Change::Update {
-            old: old.1.clone().wrap(),
-            new: new.1.clone().wrap(),
+            old: old.1.0.clone().wrap(),
+            new: new.1.0.clone().wrap(),
         },
-        DiffItem::Remove(_, object) => Change::Remove(object.clone().wrap()),
+        DiffItem::Remove(_, object) => Change::Remove(object.0.clone().wrap()),
     }));
 }

@@ -51,7 +51,7 @@ pub use batch::split;
 pub use by::{By, Index};
 pub use change::Change;
 pub use error::Error;
-pub use image::Image;
+pub use image::{Baseline, Image};
 pub use object::any::AnyObject;
 pub use object::{Kind, Object};
 pub use snapshot::Snapshot;

@@ -30,13 +30,12 @@ impl Text {
         if !text.is_ascii() {
             return Self::from(&*text.to_lowercase());
         }
-        match Self::from(text) {
-            Self::Short { mut bytes, len } => {
-                bytes.make_ascii_lowercase();
-                Self::Short { bytes, len }
-            }
-            Self::Long(_) => Self::from(&*text.to_ascii_lowercase()),
+        let mut lower = Self::from(text);
+        match &mut lower {
+            Self::Short { bytes, .. } => bytes.make_ascii_lowercase(),
+            Self::Long(bytes) => Arc::make_mut(bytes).make_ascii_lowercase(),
         }
+        lower
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {

@@ -35,7 +35,7 @@ mod model;
 use std::sync::Arc;
 
 use skep_proto::v1::{Network, Node, Service, TaskState};
-use skep_store::{AnyObject, By, Change, Kind, Snapshot, Task};
+use skep_store::{AnyObject, Baseline, By, Change, Kind, Snapshot, Task};
 
 pub use self::subnets::Routes;
 use self::{
@@ -58,8 +58,8 @@ pub struct Allocator {
     nodes: Queue,
     tasks: Queue,
     routes: Routes,
-    /// The last snapshot of [`Self::follow`], until the first plan.
-    followed: Option<Snapshot>,
+    /// The objects at the last [`Self::follow`], until the first plan.
+    followed: Option<Baseline>,
 }
 
 impl Reconciler for Allocator {
@@ -115,7 +115,7 @@ impl Allocator {
     /// Call this only before that plan.
     pub fn follow(&mut self, snapshot: &Snapshot) {
         self.catch_up(snapshot);
-        self.followed = Some(snapshot.clone());
+        self.followed = Some(snapshot.baseline(self.watches()));
         self.networks
             .retain(|id| snapshot.get::<Network>(id).is_some());
         self.services

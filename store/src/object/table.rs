@@ -11,7 +11,7 @@ use skep_proto::v1::{
     Cluster, Config, Extension, Network, Node, Resource, Secret, Service, Volume,
 };
 
-use crate::{By, Error, Index, Object, Task, by::Value, text::Text};
+use crate::{By, Error, Index, Kind, Object, Task, by::Value, text::Text};
 
 /// All tables. A clone shares all data and costs a few pointer copies.
 #[derive(Clone, Debug, Default)]
@@ -40,8 +40,18 @@ struct Key {
 /// The objects of one kind.
 #[derive(Clone, Debug)]
 pub struct Table<T> {
-    objects: OrdMap<Text, Arc<T>>,
+    objects: OrdMap<Text, Stored<T>>,
     keys: OrdSet<Key>,
+}
+
+/// An object in a table. Two versions of a table share most objects, so a comparison looks at the pointers first.
+#[derive(Clone, Debug)]
+pub(crate) struct Stored<T>(pub(crate) Arc<T>);
+
+impl<T: PartialEq> PartialEq for Stored<T> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
 }
 
 impl<T> Default for Table<T> {
@@ -57,11 +67,29 @@ type Found<'a, 'b, T> = Box<dyn Iterator<Item = &'a Arc<T>> + Send + 'b>;
 
 impl<T: Object> Table<T> {
     pub(crate) fn get(&self, id: &str) -> Option<&Arc<T>> {
-        self.objects.get(&Text::from(id))
+        self.at(&Text::from(id))
     }
 
-    pub(crate) fn objects(&self) -> &OrdMap<Text, Arc<T>> {
+    fn at(&self, id: &Text) -> Option<&Arc<T>> {
+        Some(&self.objects.get(id)?.0)
+    }
+
+    /// Returns all objects, ordered by ID.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<T>> + Send {
+        self.objects.values().map(|object| &object.0)
+    }
+
+    pub(crate) fn objects(&self) -> &OrdMap<Text, Stored<T>> {
         &self.objects
+    }
+
+    /// Returns a table without index keys. It shares the objects if they are of one of `kinds`, and is empty otherwise.
+    pub(crate) fn baseline(&self, kinds: &[Kind]) -> Self {
+        let objects = kinds.contains(&T::KIND).then(|| self.objects.clone());
+        Self {
+            objects: objects.unwrap_or_default(),
+            keys: OrdSet::new(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -70,12 +98,12 @@ impl<T: Object> Table<T> {
 
     pub(crate) fn find<'a: 'b, 'b>(&'a self, by: By<'b>) -> Found<'a, 'b, T> {
         match by {
-            By::All => Box::new(self.objects.values()),
+            By::All => Box::new(self.all()),
             By::IdPrefix(prefix) => Box::new(
                 self.objects
                     .range(Text::from(prefix)..)
                     .take_while(move |(id, _)| id.as_bytes().starts_with(prefix.as_bytes()))
-                    .map(|(_, object)| object),
+                    .map(|(_, object)| &object.0),
             ),
             By::Slot(service_id, slot) => {
                 let wanted = Value::Slot(service_id, slot);
@@ -84,7 +112,7 @@ impl<T: Object> Table<T> {
                 let keys = keys.take_while(move |key| {
                     (key.index, key.slot) == (Index::Service, slot) && key.value == value
                 });
-                let found = keys.filter_map(|key| self.objects.get(&key.id));
+                let found = keys.filter_map(|key| self.at(&key.id));
                 Box::new(found.filter(move |it| {
                     slot < u32::MAX || values(&***it).contains(&(Index::Service, wanted))
                 }))
@@ -94,7 +122,7 @@ impl<T: Object> Table<T> {
                 Box::new(
                     self.from(index, value.clone(), 0)
                         .take_while(move |key| key.index == index && key.value == value)
-                        .filter_map(|key| self.objects.get(&key.id)),
+                        .filter_map(|key| self.at(&key.id)),
                 )
             }
             By::StartsWith(index, prefix) if index.is_kept() => Box::new(
@@ -102,7 +130,7 @@ impl<T: Object> Table<T> {
                     .take_while(move |key| {
                         key.index == index && key.value.as_bytes().starts_with(prefix.as_bytes())
                     })
-                    .filter_map(|key| self.objects.get(&key.id)),
+                    .filter_map(|key| self.at(&key.id)),
             ),
             By::Is(index, value) => self.search(index, move |own| *own == *value),
             By::StartsWith(index, prefix) => {
@@ -134,7 +162,7 @@ impl<T: Object> Table<T> {
         index: Index,
         wanted: impl Fn(Cow<'_, str>) -> bool + Send + 'b,
     ) -> Found<'a, 'b, T> {
-        Box::new(self.objects.values().filter(move |object| {
+        Box::new(self.all().filter(move |object| {
             let mut found = false;
             object.index(&mut |own, value| found |= own == index && wanted(value.to_str()));
             if index == Index::Custom {
@@ -149,21 +177,24 @@ impl<T: Object> Table<T> {
 
     /// Fails with [`Error::NameConflict`] if another object has the same name.
     pub(crate) fn check_name(&self, object: &T) -> Result<(), Error> {
-        let taken = T::UNIQUE_NAMES
-            && self
-                .find(By::name(object.name()))
-                .any(|other| other.id() != object.id());
-        if taken {
-            Err(Error::NameConflict)
-        } else {
-            Ok(())
+        if !T::UNIQUE_NAMES {
+            return Ok(());
+        }
+        let first = key((Index::Name, Value::NoCase(object.name())), &Text::from(""));
+        let holder = self.keys.get_next(&first);
+        match holder.filter(|key| key.index == first.index && key.value == first.value) {
+            Some(key) if key.id.as_bytes() != object.id().as_bytes() => Err(Error::NameConflict),
+            _ => Ok(()),
         }
     }
 
     /// Inserts `object` and returns the object with the same ID that it replaces, if any.
     pub(crate) fn put(&mut self, object: Arc<T>) -> Option<Arc<T>> {
         let id = Text::from(object.id());
-        let old = self.objects.insert(id.clone(), object.clone());
+        let old = self
+            .objects
+            .insert(id.clone(), Stored(object.clone()))
+            .map(|old| old.0);
         let new_values = values(&*object);
         let old_values = old.as_ref().map_or_else(Vec::new, |old| values(&**old));
         for value in &old_values {
@@ -181,7 +212,7 @@ impl<T: Object> Table<T> {
 
     pub(crate) fn remove(&mut self, id: &str) -> Option<Arc<T>> {
         let id = Text::from(id);
-        let old = self.objects.remove(&id)?;
+        let Stored(old) = self.objects.remove(&id)?;
         for value in values(&*old) {
             self.keys.remove(&key(value, &id));
         }
@@ -201,7 +232,7 @@ impl<T: Object> Table<T> {
         objects.sort_by(|(a, _), (b, _)| a.cmp(b));
         if objects.windows(2).any(|two| two[0].0 == two[1].0) {
             let mut table = Self::default();
-            for (_, object) in objects {
+            for (_, Stored(object)) in objects {
                 table.put(object);
             }
             return table;
@@ -222,7 +253,7 @@ impl<T: Object> Table<T> {
 /// Some of the objects of a table that is being built, with their keys.
 #[derive(Debug)]
 pub(crate) struct Part<T> {
-    objects: Vec<(Text, Arc<T>)>,
+    objects: Vec<(Text, Stored<T>)>,
     keys: Vec<Key>,
 }
 
@@ -239,7 +270,7 @@ impl<T: Object> Part<T> {
         let id = Text::from(object.id());
         let keys = values(&*object).into_iter().map(|value| key(value, &id));
         self.keys.extend(keys);
-        self.objects.push((id, object));
+        self.objects.push((id, Stored(object)));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use skep_proto::Timestamp;
-use skep_store::{Error, Snapshot, Store, Task, testing::leading};
+use skep_store::{Error, Kind, Snapshot, Store, Task, testing::leading};
 
 use crate::{futures, task};
 
@@ -45,7 +45,7 @@ proptest! {
             write(&store, first..first + count, removes);
         }
         let mut found = tasks(&earlier);
-        for change in store.snapshot().changes_since(&earlier) {
+        for change in store.snapshot().changes_since(&earlier.baseline(&[Kind::Task])) {
             let id = change.object().id().to_owned();
             match change.current::<Task>() {
                 Some(task) => found.insert(id, Task::clone(task)),
@@ -53,5 +53,6 @@ proptest! {
             };
         }
         prop_assert!(found == tasks(&store.snapshot()));
+        prop_assert_eq!(store.snapshot().changes_since(&earlier.baseline(&[Kind::Node])), []);
     }
 }
