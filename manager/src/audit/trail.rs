@@ -4,7 +4,7 @@
 //! the disk.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_model::rights::Stacks;
 use skep_proto::skep::{AuditEntry, ReadAuditRequest};
 use tokio::sync::{Mutex, oneshot};
@@ -276,7 +276,8 @@ macro_rules! fields {
     ($($field:ident)*) => {
         fn line(entry: &AuditEntry) -> String {
             let time = entry.time.unwrap_or_default().to_string();
-            format!("{}\n", json!({ "time": time, $(stringify!($field): entry.$field),* }))
+            let fields = BTreeMap::from([("time", &time), $((stringify!($field), &entry.$field)),*]);
+            serde_json::to_string(&fields).expect("strings are valid JSON") + "\n"
         }
 
         fn parse(line: &[u8]) -> Option<AuditEntry> {

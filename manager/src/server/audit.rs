@@ -121,7 +121,7 @@ impl Auditor {
             );
         }
         let user = parts.headers.get(USER).and_then(|user| user.to_str().ok());
-        entry.user = shortened(user.unwrap_or("unknown"));
+        entry.user = shortened(user.unwrap_or("unknown")).to_owned();
         Line {
             rpc,
             entry,
@@ -175,19 +175,20 @@ impl Drop for Line {
             *result == Code::PermissionDenied || rpc.is_change() && !subject.is_routine;
         if let Some(trail) = self.trail.as_ref().filter(|_| is_notable) {
             if !subject.stack.is_empty() {
-                entry.stack = shortened(&subject.stack);
+                entry.stack = shortened(&subject.stack).to_owned();
             }
             trail.record(AuditEntry {
                 call: call.to_owned(),
-                object: shortened(&subject.name),
+                object: shortened(&subject.name).to_owned(),
                 result: format!("{result:?}"),
-                detail: shortened(&subject.detail),
+                detail: shortened(&subject.detail).to_owned(),
                 ..entry
             });
         }
     }
 }
 
-fn shortened(text: &str) -> String {
-    text.chars().take(MAX_TEXT).collect()
+fn shortened(text: &str) -> &str {
+    let end = text.char_indices().nth(MAX_TEXT);
+    end.map_or(text, |(end, _)| &text[..end])
 }
