@@ -15,12 +15,12 @@ const MAX_BYTES: usize = 512 * 1024;
 pub(super) const BURST: usize = 16;
 /// The pause after a burst, in which proposals accumulate.
 ///
-/// Each iteration with proposals costs a write to the log and a message to each peer. The pause adds
-/// little latency, because a write in a burst already takes several times longer.
-const BURST_PAUSE: Duration = Duration::from_millis(1);
+/// Each iteration with proposals costs a write to the log and a message to each peer. With a pause of one
+/// millisecond, 256 clients get about a tenth fewer writes. A few writers never cause a pause.
+const BURST_PAUSE: Duration = Duration::from_millis(4);
 /// The number of further pauses while a burst waits for its commit. Then the members are busy, and fewer
 /// messages help them. The limit keeps several messages in flight on a link with a long delay.
-pub(super) const MORE_PAUSES: u32 = 4;
+pub(super) const MORE_PAUSES: u32 = 1;
 
 /// Creates the queue into which the store of a leader puts its proposals. The argument is the term,
 /// which each [`QueuedProposal`] contains.
