@@ -149,6 +149,20 @@ fn a_newer_update_discards_the_parked_tasks() {
 }
 
 #[test]
+fn a_newer_update_keeps_the_old_task_and_not_the_unproven_canary() {
+    let mut world = cluster(2, FailureAction::Pause);
+    world.set_image("v2");
+    world.pass(2 * SECOND);
+    world.agents.crashes.insert("v3".to_owned(), SECOND);
+    world.set_image("v3");
+    for _ in 0..200 {
+        world.settle_with(|world| assert_eq!(serving(world, "v1"), 2));
+        world.advance(TICK);
+    }
+    assert_eq!(images(&world), ["v1"; 2]);
+}
+
+#[test]
 fn one_task_starts_at_a_time_if_a_node_is_short_of_memory_or_older() {
     for (label, value) in [(NO_HEADROOM, "true"), (features::FEATURES, "modes")] {
         let mut world = cluster(4, FailureAction::Rollback);

@@ -441,12 +441,12 @@ fn r55_an_update_that_fails_during_another_one_leaves_one_task_in_each_slot() {
     world.set_image("bad");
     world.rest();
     assert_eq!(world.update_state(), UpdateState::Paused);
-    assert_eq!(images(&world), ["v2"; 2]);
+    assert_eq!(images(&world), ["v1"; 2]);
     // A drain in this state replaces tasks by others with an old spec.
     let id = world.running()[0].node_id.clone();
     world.availability(&id, Availability::Drain);
     world.rest();
-    assert_eq!(images(&world), ["v2"; 2]);
+    assert_eq!(images(&world), ["v1"; 2]);
     assert!(!by_node(&world).contains_key(&id));
 }
 

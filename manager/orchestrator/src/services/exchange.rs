@@ -1,6 +1,6 @@
 //! Replacing the task of one slot, for an update or a move. A slot has two live tasks at most.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use skep_proto::v1::TaskState;
 use skep_store::Task;
@@ -14,9 +14,10 @@ use super::{
     slots::Slot,
 };
 use crate::{
-    facts::{desire, has_failed, state, status_at},
+    facts::{created_at, desire, has_failed, is_invalid, node_of, state, status_at},
     ids::ServiceId,
     reconciler::Plan,
+    time::Time,
 };
 
 /// The limits that the progress of an update sets for decisions in a single slot.
@@ -69,7 +70,7 @@ pub(super) fn kept<'a>(context: &Context<'_>, slot: &Slot<'a>) -> Option<&'a Tas
         state(task) >= TaskState::Assigned && task.desired_state() != TaskState::Ready
     });
     useful
-        .max_by_key(|task| is_running(task))
+        .max_by_key(|task| merit(context, task))
         .filter(|_| context.starts_first())
 }
 
@@ -93,7 +94,7 @@ pub(super) fn finish(
     let mut heirs = heirs.into_iter();
     let heir = match context.starts_first() && is_current {
         true => heirs.next_back(),
-        false => heirs.max_by_key(|task| (is_running(task), task.desired_state())),
+        false => heirs.max_by_key(|task| (merit(context, task), task.desired_state())),
     };
     let Some(heir) = heir else {
         return false;
@@ -137,6 +138,16 @@ fn expect_service(context: &Context<'_>, plan: &mut Plan) {
     if let Some(service) = ServiceId::of(context.service).find(context.snapshot) {
         plan.expect(service);
     }
+}
+
+/// Ranks the tasks of a slot of which one stays. If two run on usable nodes, the newer one has not passed its monitor period.
+fn merit(context: &Context<'_>, task: &Task) -> Option<(bool, Reverse<Time>)> {
+    is_running(task).then(|| {
+        (
+            !is_invalid(node_of(context.snapshot, task)),
+            Reverse(created_at(task)),
+        )
+    })
 }
 
 fn is_running(task: &Task) -> bool {
