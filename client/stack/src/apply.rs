@@ -1,6 +1,6 @@
 //! Makes the changes of a plan, and records them.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::OptionFuture, stream};
 use skep_client::{Client, reachability};
 use skep_compose::{Payload, PayloadKind};
 use skep_model::labels::Labels;
@@ -35,7 +35,7 @@ pub async fn confirm(
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let rollout = rollout::run(client, state, plan, None, options, report);
+    let rollout = rollout::run(client, state, plan, None, None, options, report);
     let result = match Box::pin(rollout).await {
         Ok(ids) => Box::pin(verify::run(client, state, plan, ids, None, options, report)).await,
         Err(error) => Err(error),
@@ -68,23 +68,35 @@ pub async fn apply(
         revision.number = by_hand.number.saturating_add(1);
     }
     let recorder = Recorder::new(client, state, revision.number);
-    recorder.write(&revision, &history::labels(plan)).await?;
     // A renamed service needs the ports and the volumes of its old name.
     let (serving, others): (Vec<_>, Vec<_>) = plan
         .removed
         .iter()
         .cloned()
         .partition(|old| routes::serves_until_replaced(old.spec(), &plan.steps));
-    remove::remove_services(client, &others).await?;
-
-    // The specs refer to the new objects by their IDs.
-    let current = match plan.networks.is_empty() && plan.payloads.is_empty() {
-        true => None,
-        false => Some(State::read(client, stack).await?),
+    let recorded = async {
+        recorder.write(&revision, &history::labels(plan)).await?;
+        remove::remove_services(client, &others).await
     };
+    // The specs refer to the new objects by their IDs.
+    let has_new_objects = !plan.networks.is_empty() || !plan.payloads.is_empty();
+    let current = OptionFuture::from(has_new_objects.then(|| State::read(client, stack)));
+    // A removal can take long, so the first stage is prepared after it.
+    let steps = Vec::from_iter(&plan.steps);
+    let prepared = OptionFuture::from(
+        others
+            .is_empty()
+            .then(|| rollout::prepare_stage(client, lock, &steps)),
+    );
+    let (recorded, current, prepared) =
+        tokio::join!(recorded, Box::pin(current), Box::pin(prepared));
+    recorded?;
+    let (current, prepared) = (current.transpose()?, prepared.transpose()?);
+
     let rolled_out = async {
         let current = current.as_ref().unwrap_or(state);
-        let ids = rollout::run(client, current, plan, Some(lock), options, report).await?;
+        let ids =
+            rollout::run(client, current, plan, Some(lock), prepared, options, report).await?;
         remove::remove_services(client, &serving).await?;
         verify::run(client, state, plan, ids, Some(&baseline), options, report).await
     };
@@ -99,8 +111,12 @@ pub async fn apply(
         cause[..cause.floor_char_boundary(MAX_ERROR)].clone_into(&mut revision.error);
     }
     let finished = async {
-        let (mut state, ()) = tokio::try_join!(State::read(client, stack), lock.renew())?;
-        recorder.write(&revision, &Labels::new()).await?;
+        let (recorded, state, renewed) = tokio::join!(
+            recorder.finish(&revision),
+            State::read(client, stack),
+            lock.renew()
+        );
+        let mut state = renewed.and(recorded).and(state)?;
         state.history.retain(|it| it.number != revision.number);
         state.history.push(revision.clone());
         clean(client, state).await

@@ -290,6 +290,22 @@ impl Recorder {
         outlast(|_| async { self.0.lock().await.change(labels.clone(), replace).await }).await?;
         Ok(())
     }
+
+    /// Writes the outcome of the deploy. This needs no lock, because it changes only the record that this deploy has written.
+    pub async fn finish(&self, revision: &StackRevision) -> Result<(), Error> {
+        let replace = |stored: &mut StackRevision| replace_own(stored, revision);
+        outlast(|_| async { self.0.lock().await.change(Labels::new(), replace).await }).await?;
+        Ok(())
+    }
+}
+
+/// Replaces a stored revision, unless another command has repeated or removed it. Returns whether it has replaced it.
+fn replace_own(stored: &mut StackRevision, revision: &StackRevision) -> bool {
+    let is_own = stored.time == revision.time;
+    if is_own {
+        revision.clone_into(stored);
+    }
+    is_own
 }
 
 /// Whether a revision marks the return of the data to Docker Compose. No deploy has a remark without a service.
@@ -349,6 +365,22 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(earlier(&state, None).unwrap().number, 2);
+    }
+
+    #[test]
+    fn a_deploy_that_has_lost_its_lock_leaves_the_record_of_another_alone() {
+        let revision = |seconds, outcome: Outcome| StackRevision {
+            time: Some(skep_proto::Timestamp { seconds, nanos: 0 }),
+            outcome: outcome.into(),
+            ..Default::default()
+        };
+        let finished = revision(1, Outcome::Failed);
+        let mut own = revision(1, Outcome::Unfinished);
+        assert!(replace_own(&mut own, &finished) && own == finished);
+        for other in [revision(2, Outcome::Done), StackRevision::default()] {
+            let mut stored = other.clone();
+            assert!(!replace_own(&mut stored, &finished) && stored == other);
+        }
     }
 
     #[test]

@@ -121,6 +121,7 @@ pub async fn switch(
             state,
             &plan,
             Some(lock),
+            None,
             options,
             report,
         ))
@@ -177,9 +178,11 @@ pub async fn await_tasks(
         steps: steps.collect(),
         ..Plan::default()
     };
-    Box::pin(rollout::run(client, &state, &plan, None, options, report))
-        .await
-        .map(drop)
+    Box::pin(rollout::run(
+        client, &state, &plan, None, None, options, report,
+    ))
+    .await
+    .map(drop)
 }
 
 /// Fails if a service would start empty beside another copy of its data.

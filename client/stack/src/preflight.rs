@@ -4,7 +4,7 @@
 
 mod checks;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use skep_client::Client;
@@ -13,6 +13,7 @@ use skep_proto_internal::{adoption::ComposeProject, preflight::preflight_client:
 use tokio::time::timeout;
 use tonic::Code;
 
+pub use self::checks::Forecasts;
 pub(crate) use self::checks::{Answer, Check, Survey, possible_nodes};
 use crate::{
     Error, Event, Plan, State, forecast,
@@ -23,6 +24,17 @@ use crate::{
 /// The number of checks that are open at a time.
 const PARALLEL: usize = 8;
 
+/// Asks the managers where the tasks of the plan's existing services would run.
+pub async fn forecasts(client: &Client, state: &State, plan: &Plan) -> Forecasts {
+    let stored = plan.steps.iter().filter(|step| step.stored.is_some());
+    let asked = Vec::from_iter(stored.map(|step| async move {
+        let answer = forecast::of_step(client, state, step).await?;
+        Some((step.name().to_owned(), answer.into_inner().tasks))
+    }));
+    let answers: Vec<_> = stream::iter(asked).buffered(PARALLEL).collect().await;
+    Forecasts::from_iter(answers.into_iter().flatten())
+}
+
 /// Checks a plan. `adopted` is the project that stops for it. A node may take `limit` to pull an image.
 ///
 /// # Errors
@@ -31,17 +43,11 @@ pub async fn run(
     client: &Client,
     state: &State,
     plan: &Plan,
+    forecasts: Forecasts,
     adopted: Option<&ComposeProject>,
     limit: Duration,
     report: &mut impl FnMut(Event),
 ) -> Result<(), Error> {
-    let stored = plan.steps.iter().filter(|step| step.stored.is_some());
-    let asked = Vec::from_iter(stored.map(|step| async move {
-        let answer = forecast::of_step(client, state, step).await?;
-        Some((step.name().to_owned(), answer.into_inner().tasks))
-    }));
-    let answers: Vec<_> = stream::iter(asked).buffered(PARALLEL).collect().await;
-    let forecasts = BTreeMap::from_iter(answers.into_iter().flatten());
     let survey = Survey {
         state,
         plan,

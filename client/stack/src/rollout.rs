@@ -62,11 +62,13 @@ struct Followed<'a> {
 }
 
 /// Returns the IDs of the plan's services. Without `lock`, the plan changes nothing, and `state` has just been read.
+/// `prepared` is the result of [`prepare_stage`] for all steps, if the caller has just called that.
 pub(crate) async fn run(
     client: &Client,
     state: &State,
     plan: &Plan,
     lock: Option<&Lock>,
+    mut prepared: Option<Vec<Task>>,
     options: Options,
     report: &mut impl FnMut(Event),
 ) -> Result<Vec<String>, Error> {
@@ -89,6 +91,7 @@ pub(crate) async fn run(
             waiting.extract_if(.., |step| failures.is_empty() && stage.is_due(step)),
         );
         let earlier = match lock {
+            _ if let Some(tasks) = prepared.take() => tasks,
             Some(lock) => Box::pin(prepare_stage(client, lock, &due)).await?,
             None if due.is_empty() => Vec::new(),
             None => state.tasks.clone(),
@@ -304,7 +307,11 @@ async fn create(
 }
 
 /// Renews the lock if one of the steps changes its service. Returns the present tasks of their services.
-async fn prepare_stage(client: &Client, lock: &Lock, steps: &[&Step]) -> Result<Vec<Task>, Error> {
+pub(crate) async fn prepare_stage(
+    client: &Client,
+    lock: &Lock,
+    steps: &[&Step],
+) -> Result<Vec<Task>, Error> {
     let renewed = async {
         match steps.iter().any(|step| step.action != Action::Keep) {
             true => lock.renew().await,

@@ -234,6 +234,7 @@ fn _deploy(
             &client,
             &state,
             &Plan::default(),
+            crate::preflight::forecasts(&client, &state, &Plan::default()).await,
             None,
             options.timeout,
             &mut drop,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use skep_client::Client;
 use skep_stack::{
     Action, Event, Lock, Options, Plan, State, Step, Switch, bypasses::OldProtection, forecast,
-    history, points, state,
+    history, points, preflight, state,
 };
 
 use crate::{
@@ -143,7 +143,17 @@ impl Request {
         if plan.is_done(&state) {
             return Ok(skep_stack::confirm(client, &state, &plan, OPTIONS, report).await?);
         }
-        skep_stack::preflight::run(client, &state, &plan, None, OPTIONS.timeout, report).await?;
+        let forecasts = preflight::forecasts(client, &state, &plan).await;
+        preflight::run(
+            client,
+            &state,
+            &plan,
+            forecasts,
+            None,
+            OPTIONS.timeout,
+            report,
+        )
+        .await?;
         points::take(client, &state, &plan, report).await?;
         skep_stack::apply(client, &state, &plan, lock, OPTIONS, report).await?;
         Ok(())

@@ -87,14 +87,16 @@ pub(crate) struct Verdict {
     pub warnings: Vec<String>,
 }
 
+/// The tasks after the change of a service, by its name.
+pub type Forecasts = BTreeMap<String, Vec<TaskForecast>>;
+
 /// The facts from which the checks follow.
 pub(crate) struct Survey<'a> {
     pub state: &'a State,
     pub plan: &'a Plan,
     /// The project that stops for this plan.
     pub adopted: Option<&'a ComposeProject>,
-    /// The tasks after the change of a service, by its name.
-    pub forecasts: BTreeMap<String, Vec<TaskForecast>>,
+    pub forecasts: Forecasts,
 }
 
 fn ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures_util::future::OptionFuture;
 use skep_client::Client;
 use skep_model::https::PROXY;
 use skep_stack::{
@@ -11,7 +12,9 @@ use skep_stack::{
     expiry, forecast,
     planned_volumes::{self, PlannedVolume},
     planner::{Goal, Planned, Planner, Purpose},
-    points, preflight, rights,
+    points,
+    preflight::{self, Forecasts},
+    rights,
 };
 
 use super::{
@@ -243,9 +246,11 @@ impl Release<'_> {
             planned.plan.commit = git::commit(&project.directory).unwrap_or_default();
         }
         let (Planned { state, plan, .. }, uploads) = (&planned, &planner.workspace.uploads);
-        let (checked, volumes) = tokio::join!(
+        let forecasts = (!flags.no_preflight).then(|| preflight::forecasts(client, state, plan));
+        let (checked, volumes, forecasts) = tokio::join!(
             rights::check(client, stack, plan, &[]),
-            self.volumes(&planned)
+            self.volumes(&planned),
+            Box::pin(OptionFuture::from(forecasts)),
         );
         checked?;
         // A question here would block the renewal of the lock.
@@ -262,8 +267,13 @@ impl Release<'_> {
         if self.is_done(&planned) && !earlier.state.is_locked {
             return self.confirm(session, &planned).await;
         }
-        let number =
-            Box::pin(self.apply(&planned, lock, &mut self.reporter(session, &planned))).await?;
+        let number = Box::pin(self.apply(
+            &planned,
+            forecasts,
+            lock,
+            &mut self.reporter(session, &planned),
+        ))
+        .await?;
         name_single_copies(session, &planned)?;
         self.announce(session, &planned).await?;
         if self.goal.adoption().is_some() {
@@ -277,16 +287,27 @@ impl Release<'_> {
         })
     }
 
+    /// Without `forecasts`, there is no preflight.
     async fn apply(
         self,
         planned: &Planned,
+        forecasts: Option<Forecasts>,
         lock: &Lock,
         report: &mut impl FnMut(Event),
     ) -> Result<u64, skep_stack::Error> {
         let (Planned { state, plan, .. }, client) = (planned, self.client);
-        if !self.flags.no_preflight {
+        if let Some(forecasts) = forecasts {
             let adopted = self.goal.adoption().map(|adoption| &adoption.project);
-            preflight::run(client, state, plan, adopted, self.flags.timeout, report).await?;
+            preflight::run(
+                client,
+                state,
+                plan,
+                forecasts,
+                adopted,
+                self.flags.timeout,
+                report,
+            )
+            .await?;
         }
         if !self.flags.no_point {
             points::take(client, state, plan, report).await?;
