@@ -10,8 +10,9 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const ROUNDS: usize = 20;
-const WRITES_PER_ROUND: usize = 10;
+const ROUNDS: usize = 80;
+/// A round is short, so that some fall between two heartbeats even on a starved machine.
+const WRITES_PER_ROUND: usize = 4;
 
 /// Returns the allocations per write of the cheapest round. Heartbeats and timers add some to the other rounds.
 async fn allocations_per_write(managers: usize) -> usize {
@@ -33,7 +34,7 @@ async fn allocations_per_write(managers: usize) -> usize {
 /// The limits are a tenth above the present numbers.
 #[tokio::test]
 async fn a_write_needs_no_more_allocations() {
-    for (managers, present) in [(1, 134), (3, 231)] {
+    for (managers, present) in [(1, 129), (3, 224)] {
         let count = Box::pin(allocations_per_write(managers)).await;
         eprintln!("allocations per write with {managers} managers: {count}");
         assert!(
